@@ -71,12 +71,14 @@ pub use batch::header::{BATCH_OVERHEAD, BatchHeader, HEADER_UP_TO_MAGIC, LOG_OVE
 pub use batch::mutate::BatchMut;
 pub use batch::{Attributes, Batch, CheckedBatch};
 pub use batches::Batches;
+#[doc(inline)]
 pub use checkpoint::TopicPartition;
 pub use codec::{Codec, Magic, TimestampType, UnknownCodecName};
 pub use control::{ControlKey, ControlType, EndTransactionMarker};
 pub use crc::BatchChecksum;
 pub use crc::{crc32c_append, verified_len};
 pub use error::{DecodeError, EncodeError, Expected, Found, Place};
+#[doc(inline)]
 pub use metadata_files::Uuid;
 pub use newer::NewerFormat;
 pub use number::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, RelativeOffset, Sequence, Timestamp};

@@ -1,14 +1,20 @@
-//! The methods of [`Log`] that most programs need. They are in one block so that its documentation starts with them.
+//! The methods that most programs need. They are here so that the pages of [`Log`] and [`LogDir`] start with them.
 //!
-//! Each one calls the module in `kafka` that does the work.
+//! Each one calls the module that does the work.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use kseg_format::{Offset, Timestamp};
+use kseg_io_backends::Backend;
 
 #[cfg(doc)]
 use crate::error::Error;
 use crate::error::Result;
+use crate::kafka::config::BrokerConfig;
+use crate::kafka::dir::LogDir;
+#[cfg(doc)]
+use crate::kafka::dir::LogDirOptions;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::open::{LoadReport, OpenOptions};
 use crate::kafka::partition::read::Isolation;
@@ -178,5 +184,35 @@ impl Log {
     pub fn close(&self) -> Result<()> {
         let closed = self.close_with(None);
         closed.and(self.close_writers())
+    }
+}
+
+/// # Opening a directory without replicas
+impl LogDir {
+    /// Opens a directory whose logs have no replicas, and makes it ready to serve clients.
+    ///
+    /// | Step | Equivalent call |
+    /// |---|---|
+    /// | Apply `config` | [`LogDirOptions::for_broker`] |
+    /// | Notice lost files, and close idle ones at the descriptor limit | [`open_embedded`](Self::open_embedded) |
+    /// | Never truncate durable records | [`protect_durable_records`](Self::protect_durable_records) |
+    /// | Share the syncs of commits, through a journal of 64 MiB | [`enable_journal`](Self::enable_journal) |
+    /// | Reject batches that decompress to more than 32 MiB | [`limit_decompression`](Self::limit_decompression) |
+    /// | Recover every log, and make its records durable and then visible | [`load_all`](Self::load_all), [`Log::flush`], [`Log::advance_high_watermark`] |
+    /// | Start retention and checkpoints | [`start_background`](Self::start_background) |
+    ///
+    /// Compaction needs a cleaner: see [`set_compaction`](Self::set_compaction). `examples/broker` in the repository is a
+    /// complete program.
+    ///
+    /// # Errors
+    /// Those of [`open`](Self::open), and that of the first log that cannot be opened or flushed. A lost
+    /// file or damage fails the call until `kseg repair` has accepted the loss, so that no offset is reused.
+    /// [`Error::InvalidArgument`] for a directory of a Kafka cluster, whose newest records may be uncommitted.
+    pub fn open_unreplicated(
+        path: &Path,
+        backend: Arc<dyn Backend>,
+        config: &BrokerConfig,
+    ) -> Result<LogDir> {
+        LogDir::open_single_node(path, backend, config)
     }
 }

@@ -66,7 +66,6 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if an index cannot be opened or synced.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn flush_indexes(&self) -> Result<()> {
         let _pin = self.indexes.pin();
         self.open_indexes()?;
@@ -166,7 +165,6 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if the sync fails.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn is_idle(&self) -> Result<bool> {
         if self.log.is_used() {
             self.log.forget_use();

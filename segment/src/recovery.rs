@@ -101,7 +101,6 @@ impl Segment {
     ///
     /// # Errors
     /// See [`check`](Self::check).
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn check_unsynced(
         &self,
         unsynced: Offset,

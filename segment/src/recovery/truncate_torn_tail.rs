@@ -115,7 +115,6 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if truncating fails.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn cut_unsaved(&self, checked: Checked) -> Result<Recovered> {
         let Checked { valid_bytes, next_offset, damage } = checked;
         let _change = if damage.is_some() { Some(self.begin_cut(valid_bytes)?) } else { None };

@@ -13,26 +13,8 @@ const JOURNAL_BYTES: u64 = 64 << 20;
 const DECOMPRESSED_BYTES: usize = 32 << 20;
 
 impl LogDir {
-    /// Opens a directory whose logs have no replicas, and makes it ready to serve clients.
-    ///
-    /// | Step | Equivalent call |
-    /// |---|---|
-    /// | Apply `config` | [`LogDirOptions::for_broker`] |
-    /// | Notice lost files, and close idle ones at the descriptor limit | [`open_embedded`](Self::open_embedded) |
-    /// | Never truncate durable records | [`protect_durable_records`](Self::protect_durable_records) |
-    /// | Share the syncs of commits, through a journal of 64 MiB | [`enable_journal`](Self::enable_journal) |
-    /// | Reject batches that decompress to more than 32 MiB | [`limit_decompression`](Self::limit_decompression) |
-    /// | Recover every log, and make its records durable and then visible | [`load_all`](Self::load_all), [`Log::flush`](crate::Log::flush), [`Log::advance_high_watermark`](crate::Log::advance_high_watermark) |
-    /// | Start retention and checkpoints | [`start_background`](Self::start_background) |
-    ///
-    /// Compaction needs a cleaner: see [`set_compaction`](Self::set_compaction). `examples/broker` in the repository is a
-    /// complete program.
-    ///
-    /// # Errors
-    /// Those of [`open`](Self::open), and that of the first log that cannot be opened or flushed. A lost
-    /// file or damage fails the call until `kseg repair` has accepted the loss, so that no offset is reused.
-    /// [`Error::InvalidArgument`] for a directory of a Kafka cluster, whose newest records may be uncommitted.
-    pub fn open_unreplicated(
+    /// Implements [`open_unreplicated`](Self::open_unreplicated).
+    pub(crate) fn open_single_node(
         path: &Path,
         backend: Arc<dyn Backend>,
         config: &BrokerConfig,

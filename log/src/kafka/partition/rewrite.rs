@@ -140,7 +140,7 @@ impl<'l> Rewrite<'l> {
         log.track_health(log.sync_dir_changes())
     }
 
-    /// Works like [`Log::begin_replacement`].
+    /// Works like `Log::begin_replacement`.
     ///
     /// # Errors
     /// Those of that method.
@@ -160,7 +160,7 @@ impl<'l> Rewrite<'l> {
         Ok(created.map_err(|e| log.wrap(e))?.with_ticket(ticket))
     }
 
-    /// Works like [`Log::remove_unfinished_replacements`].
+    /// Works like `Log::remove_unfinished_replacements`.
     ///
     /// # Errors
     /// Those of that method.
@@ -190,7 +190,7 @@ impl<'l> Rewrite<'l> {
         Err(self.replaced(self.log.active_base_offset()?))
     }
 
-    /// Works like [`Log::replace_segments`].
+    /// Works like `Log::replace_segments`.
     ///
     /// # Errors
     /// Those of that method.

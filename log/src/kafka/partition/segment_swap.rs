@@ -46,7 +46,7 @@ use crate::sync::Ordering;
 /// The file extension of a swap manifest.
 const LIST: &str = "sources";
 
-/// A reference to a sealed (no longer active) segment. [`Log::replace_segments`] rejects it if the segment
+/// A reference to a sealed (no longer active) segment. `Log::replace_segments` rejects it if the segment
 /// has changed since it was listed.
 #[derive(Clone)]
 pub struct SealedSegment {
@@ -220,7 +220,7 @@ impl Log {
     }
 
     /// Creates a temporary `.cleaned` segment with base offset `base`, for use with
-    /// [`replace_segments`](Log::replace_segments). It voids an earlier replacement with that base offset.
+    /// `replace_segments`. It voids an earlier replacement with that base offset.
     ///
     /// # Errors
     /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Segment`] if the files

@@ -38,6 +38,7 @@ impl Drop for Exclusive<'_> {
     }
 }
 
+/// # Truncating at an exact offset
 impl Log {
     /// Removes the records from `offset` on, and keeps all earlier ones. Returns `false` if `offset` is at or above the log end.
     ///
