@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 
-use kseg_format::Timestamp;
-use kseg_log::TopicPartition;
+use kseg_format::{Offset, Timestamp};
+use kseg_log::{Log, TopicPartition};
 
 use super::{Job, ManagedLog, Manager, Shared};
 use crate::backlog::free_space;
@@ -155,9 +155,20 @@ impl Shared {
 
         match sections.first_dirty.reset {
             None => {}
-            Some(Reset::BelowLogStart) => self.checkpoints.raise(&managed.dir, partition, first),
+            Some(Reset::BelowLogStart) if is_sealed_and_durable(&managed.log, first) => {
+                self.checkpoints.raise(&managed.dir, partition, first);
+            }
+            // Each pass computes the same reset, until a later one can store it.
+            Some(Reset::BelowLogStart) => {}
             Some(Reset::PastLogEnd) => self.write_checkpoint(partition, &managed.dir, Some(first), None)?,
         }
         Ok(sections)
     }
+}
+
+/// Returns whether no power loss can shorten a segment that starts below `offset`.
+///
+/// Recovery takes a short segment below the checkpoint for a compacted one, and would keep the hole in it.
+fn is_sealed_and_durable(log: &Log, offset: Offset) -> bool {
+    log.active_base_offset().is_ok_and(|active| offset <= active && active <= log.durable_offset())
 }

@@ -380,6 +380,25 @@ fn an_empty_policy_deletes_only_below_the_log_start() {
 }
 
 #[test]
+fn a_checkpoint_does_not_follow_the_log_start_over_unsynced_records() {
+    let mut pool = Pool::new();
+    let log = pool.log("/d0", 0, &[("cleanup.policy", "compact,delete"), ("retention.ms", "-1")]);
+    fill(&log, 4);
+    assert_eq!(pool.cleaned(), Some(0));
+
+    (0..4).for_each(|_| put(&log, NOW, &[kv("k", "unsynced")]));
+    log.increment_log_start_offset(Offset::new(6)).unwrap();
+    pool.pass();
+    assert_eq!(pool.text("/d0"), "0\n1\nt 0 4\n");
+
+    // The scheduler syncs the sealed segment at once.
+    log.roll(None).unwrap();
+    log.increment_log_start_offset(Offset::new(8)).unwrap();
+    pool.pass();
+    assert_eq!(pool.text("/d0"), "0\n1\nt 0 8\n");
+}
+
+#[test]
 fn a_log_paused_for_retention_is_not_cleaned() {
     let mut pool = Pool::new();
     let log = pool.log("/d0", 0, &[("cleanup.policy", "delete")]);
