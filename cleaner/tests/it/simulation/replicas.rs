@@ -9,6 +9,7 @@ mod report;
 mod checks;
 mod cleanup;
 mod consumer;
+mod expected;
 mod fetcher;
 mod history;
 mod node;

@@ -8,7 +8,7 @@ use kseg_log::{Isolation, Result};
 
 use super::history::{Committed, History, Kind, Stored};
 use super::node::Node;
-use super::{consumer, producers};
+use super::{consumer, producers, report};
 use crate::simulation::below;
 
 /// The batches of a log, by their index in its history.
@@ -143,6 +143,12 @@ fn check_producer(node: &Node, history: &History, present: &Present, committed: 
     let is_own = |last| history.of_producer(id).any(|index| history.entries[index].last == last);
     require!(last.is_none_or(is_own), Producers, "{name} has a batch that is not in its log: {found:?}");
     if let Some(entry) = history.last_data(id).filter(is_known).map(|index| &history.entries[index]) {
+        if found.is_none()
+            && entry.last < node.log.log_start_offset()
+            && let Some(failure) = node.expected_failure()
+        {
+            report::end_as_expected(failure);
+        }
         require!(last == Some(entry.last), Producers, "{name} has {found:?} after {entry:?}");
     }
 

@@ -73,6 +73,8 @@ fn truncate(leader: &Node, follower: &Node) -> bool {
     let mut history = follower.history.lock();
     let mut promised = follower.promised.lock();
     promised.end = promised.end.min(history.batch_base(shared));
+    // A truncation below the log start restarts the log there.
+    promised.start = promised.start.min(shared);
     drop(promised);
     match follower.expect(format!("truncate to {shared}"), follower.dir.truncate_to(&partition(), shared)) {
         Some(_) => history.truncate(follower.log.log_end_offset()),

@@ -14,6 +14,7 @@ use kseg_log::config::BrokerConfig;
 use kseg_log::runtime::{Scheduler, SystemClock, Task};
 use kseg_log::{Log, LogConfig, LogDir, LogDirOptions};
 
+use super::expected::{Causes, Expected};
 use super::history::History;
 use crate::simulation::{BACKENDS, below};
 
@@ -39,7 +40,11 @@ pub(super) struct Machine {
     /// The log end when the last process stopped. Recovery can put it within a batch that the history lacks.
     last_end: Offset,
     has_lost_index: bool,
+    causes: SharedCauses,
 }
+
+/// The lock is no step of the simulation.
+type SharedCauses = Arc<std::sync::Mutex<Causes>>;
 
 /// The least that an open must find.
 #[derive(Clone, Default)]
@@ -62,6 +67,7 @@ pub(super) struct Node {
     pub(super) promised: Mutex<Promised>,
     /// Whether a transaction index has ever lost entries.
     pub(super) has_lost_index: bool,
+    causes: SharedCauses,
     disk: Arc<PowerLoss>,
     process: Arc<Process>,
     fault: Mutex<Option<Planned>>,
@@ -124,6 +130,7 @@ impl Machine {
             promised: Promised::default(),
             last_end: Offset::ZERO,
             has_lost_index: false,
+            causes: Arc::default(),
         }
     }
 
@@ -148,7 +155,7 @@ impl Machine {
         let manager = Manager::new(ManagerOptions::default(), backend, Arc::new(SystemClock)).unwrap();
         dir.set_compaction(Some(manager.clone()));
 
-        let Machine { name, setup, disk, history, promised, has_lost_index, .. } = self;
+        let Machine { name, setup, disk, history, promised, has_lost_index, causes, .. } = self;
         let (history, promised) = (Mutex::new(history), Mutex::new(promised));
         let (fault, is_down) = (Mutex::new(None), AtomicBool::new(false));
         Arc::new(Node {
@@ -161,6 +168,7 @@ impl Machine {
             history,
             promised,
             has_lost_index,
+            causes,
             disk,
             process,
             fault,
@@ -169,11 +177,14 @@ impl Machine {
     }
 
     fn backend(&self, process: &Arc<Process>) -> Arc<dyn Backend> {
-        let (name, process) = (self.name, process.clone());
+        let (name, process, causes) = (self.name, process.clone(), self.causes.clone());
         let is_traced = std::env::var_os("KSEG_TRACE").is_some();
         Arc::new(Faulty::with_rule(self.disk.clone(), move |call, path, _| {
             env::sleep(Duration::from_micros(below(200)));
             let is_dead = process.0.fetch_sub(1, SeqCst) <= 0;
+            if !is_dead {
+                causes.lock().unwrap().note_call(call, path);
+            }
             if is_traced && !is_dead {
                 note!("    {name}: {call:?} {}", path.display());
             }
@@ -227,6 +238,7 @@ impl Machine {
 
     fn lose_power(&mut self) {
         note!("{} loses power", self.name);
+        self.causes.lock().unwrap().note_power_loss();
         self.disk.cut_at(0);
         let loss = if below(3) == 0 { Loss::Everything } else { Loss::Random(env::random()) };
         self.disk = Arc::new(self.disk.after(loss));
@@ -288,6 +300,11 @@ impl Node {
             Planned::FullDisk => self.disk.fill_at(self.disk.calls() + calls / 2),
             Planned::FailedSync => self.disk.fail_sync(1 + calls / 8),
         }
+    }
+
+    /// Returns the known failure whose cause this machine has met.
+    pub(super) fn expected_failure(&self) -> Option<Expected> {
+        self.causes.lock().unwrap().found
     }
 
     pub(super) fn has_fault(&self) -> bool {
@@ -374,7 +391,16 @@ impl Node {
             history.untrack();
         }
         let (name, setup, disk) = (self.name, self.setup.clone(), self.disk.clone());
-        Machine { name, setup, disk, history, promised, last_end: end, has_lost_index: self.has_lost_index }
+        Machine {
+            name,
+            setup,
+            disk,
+            history,
+            promised,
+            last_end: end,
+            has_lost_index: self.has_lost_index,
+            causes: self.causes.clone(),
+        }
     }
 }
 

@@ -6,6 +6,8 @@ use std::panic::catch_unwind;
 
 use kseg_io_backends::env::simulation;
 
+use super::expected::Expected;
+
 /// What a seed checks.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Rule {
@@ -32,6 +34,7 @@ pub(super) enum Rule {
 thread_local! {
     static EVENTS: RefCell<String> = const { RefCell::new(String::new()) };
     static VIOLATION: Cell<Option<String>> = const { Cell::new(None) };
+    static EXPECTED: Cell<Option<Expected>> = const { Cell::new(None) };
 }
 
 /// Adds a line to the events.
@@ -62,11 +65,26 @@ pub(super) fn violate(rule: Rule, text: Arguments<'_>) -> ! {
     panic!("{violation}");
 }
 
+/// Ends a seed that has met a known failure.
+pub(super) fn end_as_expected(failure: Expected) -> ! {
+    EXPECTED.set(Some(failure));
+    panic!("expected failure {failure:?}");
+}
+
 /// Runs one seed. The events of a failure are printed if `KSEG_SEEDS` selects only that seed.
 pub(super) fn passes(seed: u64, run: fn()) -> bool {
-    let simulate = move || (catch_unwind(run).is_ok(), VIOLATION.take(), EVENTS.take());
-    let (is_ok, violation, events) = catch_unwind(|| simulation::run(seed, simulate)).unwrap_or_default();
+    let simulate = move || (catch_unwind(run).is_ok(), VIOLATION.take(), EXPECTED.take(), EVENTS.take());
+    let (is_ok, violation, expected, events) =
+        catch_unwind(|| simulation::run(seed, simulate)).unwrap_or_default();
     if is_ok {
+        return true;
+    }
+    if let (None, Some(failure)) = (&violation, expected) {
+        // The harness would hide the output of a test that passes.
+        let _ = std::io::Write::write_fmt(
+            &mut std::io::stderr(),
+            format_args!("seed {seed}: expected failure {failure:?}\n"),
+        );
         return true;
     }
 
