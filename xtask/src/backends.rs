@@ -136,8 +136,13 @@ pub(crate) fn test_all(seed: u64) -> Outcome {
 pub(crate) fn sweep_all() -> Outcome {
     let mut failed = Vec::new();
     for package in ["log", "cleaner", "store"] {
-        let mut tests = TestProgram::build("nightly", package, "it")?.command(&[])?;
+        let program = TestProgram::build("nightly", package, "it")?;
         for backend in IMITATED {
+            let mut tests = program.command(&[])?;
+            // A simulation chooses its own backends, so one run of its seeds is enough.
+            if backend != IMITATED[0] {
+                tests.args(["--skip", "simulation::"]);
+            }
             tests.env("KSEG_SWEEP", "all").env("KSEG_SWEEP_BACKEND", backend);
             failed.extend(shell::run(&mut tests).err());
         }

@@ -58,7 +58,9 @@ pub(crate) fn test_arm64(seed: u64) -> Outcome {
         cargo.env("KSEG_SWEEP", seed.to_string());
         cargo.env("CC_aarch64_unknown_linux_gnu", LINKER);
         cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", LINKER);
-        cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER", "qemu-aarch64");
+        cargo
+            .env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER", "qemu-aarch64")
+            .env("KSEG_EMULATOR", "qemu-aarch64");
         cargo.env("QEMU_LD_PREFIX", "/usr/aarch64-linux-gnu").env_remove("KSEG_REQUIRE");
         cargo
     };

@@ -13,6 +13,9 @@ use crate::scratch::scratch;
 /// The test's directory. Setting it makes a test run as the child process.
 const CHILD: &str = "KSEG_LIMITED_DIR";
 
+/// The program that runs the tests of another architecture, which the kernel cannot execute.
+const EMULATOR: &str = "KSEG_EMULATOR";
+
 /// Runs the current test again with `ulimit -n limit`, where it calls `body` with an empty directory.
 pub(crate) fn with_descriptors(limit: usize, body: impl FnOnce(&Path)) {
     if let Some(dir) = env::var_os(CHILD) {
@@ -39,6 +42,7 @@ fn run_again(setup: &str) {
     let dir = scratch();
     let output = Command::new("sh")
         .args(["-c", &format!("{setup} && exec \"$@\""), "sh"])
+        .args(env::var_os(EMULATOR))
         .arg(env::current_exe().unwrap())
         .args(["--exact", thread::current().name().unwrap()])
         .env(CHILD, dir.path())
