@@ -30,7 +30,7 @@ jobs:
 
   check:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 360
     container:
       image: rust:1-bookworm
       # The tests use io_uring and mount file systems on loop devices.

@@ -7,11 +7,14 @@ const ARM64: &str = "aarch64-unknown-linux-gnu";
 const TARGETS: [&str; 4] =
     [ARM64, "aarch64-apple-darwin", "i686-unknown-linux-gnu", "x86_64-unknown-linux-musl"];
 
-/// The tests that start their own program again, which the kernel cannot execute, or that need a newer `statx` or `madvise`.
-const NOT_EMULATED: [&str; 13] = [
+/// The tests that start their own program again without `KSEG_EMULATOR`, or that need a newer `statx` or `madvise`.
+const NOT_EMULATED: [&str; 16] = [
     "a_file_size_limit_rejects_appends_without_fencing",
+    "a_full_file_system_is_never_final",
     "a_kill_leaves_a_prefix_with_every_finished_append",
     "a_lock_excludes_other_processes_until_it_is_dropped",
+    "a_log_opens_and_deletes_without_a_free_inode",
+    "a_rolling_log_frees_a_full_file_system",
     "a_second_process_cannot_open_the_log",
     "a_second_process_is_refused",
     "a_skip_is_printed_despite_capture_and_fails_if_required",
