@@ -23,7 +23,7 @@ const SECOND_RUN: &[(&str, &str)] = &[
     ("kseg-index", "3 entries"),
     ("kseg-journal", "[-20, 20]"),
     ("kseg-segment", "0: started\n1: started"),
-    ("kseg-log", "0: Some(b\"2 coffees\")\n1: "),
+    ("kseg-log", "Some(b\"2 coffees\")\nSome(b\"2 coffees\")"),
     ("kseg-cleaner", "3 records became 1"),
     ("kseg-store", "offset 1 is on disk"),
     ("kseg-archive", "offset: 1"),
