@@ -22,7 +22,8 @@ fn committed_values(log: &Log) -> Vec<Vec<u8>> {
 
 #[test]
 fn a_record_is_stored_as_a_flushing_writer_stores_it() {
-    let records: [(Option<&[u8]>, Option<&[u8]>); 4] =
+    type Field = Option<&'static [u8]>;
+    let records: [(Field, Field); 4] =
         [(Some(b"k"), Some(&[7; 9000])), (None, Some(b"v")), (Some(b"k"), None), (Some(b""), Some(b""))];
 
     for setting in [
