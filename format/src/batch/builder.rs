@@ -508,10 +508,12 @@ impl RecordBatchBuilder {
 
     /// Works like [`finish`](Self::finish), and makes the next batch start at the offset after this one, as in a segment file.
     ///
-    /// The base offset is the only option that changes. In particular, a producer's sequence number does not.
+    /// This advances the option `base_offset`, and resets `last_offset`, which describes only one batch. A producer's sequence
+    /// number does not change.
     ///
     /// # Errors
-    /// See [`build`](RecordBatchBuilder::build). On error, `out` and the options are unchanged.
+    /// Those of [`build`](RecordBatchBuilder::build), and [`EncodeError::Contradiction`] if the batch ends with the largest offset.
+    /// On error, the builder is left empty, and `out` and the options are unchanged.
     ///
     /// # Examples
     /// ```
@@ -532,11 +534,16 @@ impl RecordBatchBuilder {
     /// ```
     pub fn finish_and_continue(&mut self, out: &mut BytesMut) -> Result<Option<usize>, EncodeError> {
         let last_offset = self.last_offset().map(|last| self.options.last_offset.unwrap_or(last));
+        let Some(last_offset) = last_offset else { return self.finish(out) };
+        let Some(next) = last_offset.get().checked_add(1) else {
+            self.clear();
+            return Err(EncodeError::Contradiction { what: "no batch can follow the largest offset" });
+        };
+
         let size = self.finish(out)?;
 
-        if let Some(last_offset) = last_offset {
-            self.options.base_offset = Offset::new(last_offset.get().saturating_add(1));
-        }
+        self.options.base_offset = Offset::new(next);
+        self.options.last_offset = None;
         Ok(size)
     }
 

@@ -14,6 +14,24 @@ fn append(builder: &mut RecordBatchBuilder, offset: i64, timestamp: i64) -> Resu
 }
 
 #[test]
+fn continued_batches_never_share_an_offset() {
+    let mut out = BytesMut::new();
+    let mut builder = RecordBatchBuilder::new(BatchOptions { last_offset: Some(Offset::new(9)), ..at(0) });
+    for _ in 0..3 {
+        builder.append(None, None, Some(b"v"), &[]).unwrap();
+        builder.finish_and_continue(&mut out).unwrap();
+    }
+    let last_offsets = kseg_format::Batches::new(&out).map(|batch| batch.unwrap().last_offset().get());
+    assert_eq!(Vec::from_iter(last_offsets), [9, 10, 11]);
+
+    let size = out.len();
+    let mut builder = RecordBatchBuilder::new(at(i64::MAX));
+    builder.append(None, None, Some(b"v"), &[]).unwrap();
+    assert!(matches!(builder.finish_and_continue(&mut out), Err(EncodeError::Contradiction { .. })));
+    assert_eq!(out.len(), size);
+}
+
+#[test]
 fn offsets_must_increase_and_timestamps_not_be_negative() {
     let mut builder = RecordBatchBuilder::new(at(5));
     append(&mut builder, 7, 0).unwrap();
