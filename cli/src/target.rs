@@ -110,8 +110,10 @@ impl Target {
         {
             return Ok(Target::Partition(this));
         }
-        let hint = did_you_mean(entries.iter().filter(|entry| is_marked(entry)).min());
-        Err(Error::invalid(path, format!("not a partition folder or data directory{hint}")))
+        Err(Error::invalid(
+            path,
+            format!("not a partition folder or data directory{}", data_dirs_among(&entries)),
+        ))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -195,6 +197,25 @@ pub(crate) fn suggestion(path: &Path) -> String {
 /// Returns the directory that contains `path`, which is `.` for a bare name.
 pub(crate) fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Returns a hint that names the data directories among `entries` or directly below them, or an empty string.
+fn data_dirs_among(entries: &[PathBuf]) -> String {
+    const SHOWN_MAX: usize = 8;
+
+    let mut found = Vec::from_iter(entries.iter().filter(|entry| is_marked(entry)).cloned());
+    if found.is_empty() {
+        let nested = entries.iter().flat_map(|entry| list(entry).unwrap_or_default());
+        found.extend(nested.filter(|entry| is_marked(entry)));
+    }
+    found.sort();
+    if found.len() < 2 {
+        return did_you_mean(found.first());
+    }
+
+    let shown = Vec::from_iter(found.iter().take(SHOWN_MAX).map(|dir| ui::path(dir).to_string()));
+    let more = if found.len() > SHOWN_MAX { ", ..." } else { "" };
+    format!("; name one of the {} data directories in it: {}{more}", found.len(), shown.join(", "))
 }
 
 fn did_you_mean(path: Option<&PathBuf>) -> String {

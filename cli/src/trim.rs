@@ -42,7 +42,7 @@ pub(crate) struct TrimArgs {
     #[arg(long, group = "limit", value_name = "TIME", value_parser = time::parse_checked)]
     before: Option<TimeArg>,
     /// Reduce each partition to at most this size, such as 10GiB. 4k is 4,000 bytes, and 4KiB is 4,096
-    #[arg(long, group = "limit", value_name = "SIZE", value_parser = |text: &str| parse_size::parse_size(text))]
+    #[arg(long, group = "limit", value_name = "SIZE", value_parser = parse_max_size)]
     max_size: Option<u64>,
     /// Delete one partition's records below this offset
     #[arg(long, group = "limit", value_name = "OFFSET", value_parser = clap::value_parser!(i64).range(0..))]
@@ -64,6 +64,10 @@ pub(crate) struct TrimArgs {
     json: bool,
     #[command(flatten)]
     sources: SourceArgs,
+}
+
+fn parse_max_size(text: &str) -> std::result::Result<u64, String> {
+    parse_size::parse_size(text).map_err(|error| format!("{error}; write a size such as 500MB or 10GiB"))
 }
 
 pub(crate) fn run(args: &TrimArgs) -> Result<bool> {

@@ -239,6 +239,17 @@ fn leftover_files_and_folders_do_not_change_what_is_read() {
 }
 
 #[test]
+fn a_parent_of_several_data_directories_names_them_all() {
+    let f = Fixture::new();
+    for dir in ["flat/a", "flat/b", "deep/a/data", "deep/b/data"] {
+        f.run(&format!("append {dir}/t-0"), "one\n", 0);
+    }
+
+    assert_has(&f.run("doctor flat", "", 1).err, "2 data directories in it: flat/a, flat/b");
+    assert_has(&f.run("doctor deep", "", 1).err, "2 data directories in it: deep/a/data, deep/b/data");
+}
+
+#[test]
 fn a_sealed_segment_that_ends_inside_a_batch_is_incomplete() {
     let (f, file) = (Fixture::new(), "d/t-0/00000000000000000010.log");
     f.fill("t-0", 30);

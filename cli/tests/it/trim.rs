@@ -151,6 +151,7 @@ fn the_size_that_was_understood_is_printed() {
     let fixture = Fixture::new();
     fixture.fill("t-0", 30);
 
+    assert_has(&fixture.run("trim d --max-size 4x", "", 2).err, "such as 500MB or 10GiB");
     for (size, bytes, shown) in [("4k", 4000, "3.91 KiB"), ("4KiB", 4096, "4.00 KiB")] {
         let text = fixture.ok(&format!("trim d --max-size {size}")).out;
         let lines = fixture.ok(&format!("trim d --max-size {size} --json")).json();
