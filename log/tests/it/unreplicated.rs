@@ -115,6 +115,20 @@ fn the_loss_of_any_file_after_a_kill_is_harmless_or_reported() {
 }
 
 #[test]
+fn the_end_of_an_emptied_last_segment_is_unknown_after_a_kill() {
+    let bench = filled(true);
+    let log = open(&bench).unwrap();
+    lead(&log, 1, 1000, 100);
+    log.sync().unwrap();
+    log.abandon();
+    overwrite(&bench, &name(6, "log"), b"");
+
+    let error = open(&bench).unwrap_err().to_string();
+
+    assert!(error.contains("offsets 6 to 8 are lost, and so are any later ones;"), "{error}");
+}
+
+#[test]
 fn a_repair_reports_a_lost_last_segment_whose_end_is_unknown() {
     let bench = filled(false);
     remove(&bench, &name(6, "log"));
@@ -198,6 +212,24 @@ fn a_changed_offset_in_the_last_batch_is_reported() {
     overwrite(&bench, &name(6, "log"), &bytes);
 
     assert_eq!(open(&bench).unwrap().load_report().lost_offsets, [Offset::new(8)..Offset::new(24)]);
+}
+
+#[test]
+fn a_raised_last_offset_in_a_closed_log_fails_each_open_until_a_repair() {
+    for (byte, bit) in [(207, 1), (207, 16), (206, 1), (204, 64)] {
+        let bench = filled(true);
+        let mut bytes = contents(&bench, &name(6, "log"));
+        bytes[byte] ^= bit;
+        overwrite(&bench, &name(6, "log"), &bytes);
+
+        for _ in 0..2 {
+            let refused = open(&bench).err();
+            assert!(matches!(refused, Some(Error::RecoveryRefused { position: 200, .. })), "{refused:?}");
+        }
+
+        repair(&bench);
+        assert_eq!(committed(&open(&bench).unwrap()), Vec::from_iter(0..9), "byte {byte}, bit {bit}");
+    }
 }
 
 #[test]

@@ -116,12 +116,17 @@ impl Loading<'_> {
             is_compacted: log.config().cleanup_policy.compact,
         };
 
-        // `Log::open` may have accepted the gap, so a log without replicas only reports it.
-        if log.is_unreplicated && judge_gap(self.mode, DirRules::EMBEDDED, &facts).is_some() {
-            self.report.lost_offsets.push(offset..facts.last_batch.start);
+        let rules = if log.is_unreplicated { DirRules::EMBEDDED } else { log.dir_rules() };
+        let Some(reason) = judge_gap(self.mode, rules, &facts) else { return false };
+
+        // `Log::open` may have accepted the gap, unless the checkpoint shows that the batch used to end without it.
+        let gap = offset..facts.last_batch.start;
+        let end_without_gap = facts.last_batch.end.get() - (gap.end.get() - gap.start.get());
+        if log.is_unreplicated && end_without_gap != self.recovery_point.get() {
+            self.report.lost_offsets.push(gap);
+            return false;
         }
 
-        let Some(reason) = judge_gap(self.mode, log.dir_rules(), &facts) else { return false };
         debug!(dir = %log.dir.display(), decision = ?Decision::Refuse(reason), "recovery found a gap");
         true
     }

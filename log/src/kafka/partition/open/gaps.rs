@@ -93,7 +93,9 @@ impl Loading<'_> {
 
         let end = end.unwrap_or(self.log_start);
         if end < self.recovery_point {
-            return Err(self.loss(end..self.recovery_point));
+            // After a crash, the log may have had more records than its checkpoint shows.
+            let later = if self.clean { "" } else { ", and so are any later ones" };
+            return Err(self.loss_with(end..self.recovery_point, later));
         }
         if log.config().cleanup_policy.compact {
             return Ok(());
@@ -113,8 +115,12 @@ impl Loading<'_> {
     }
 
     fn loss(&self, offsets: Range<Offset>) -> Error {
+        self.loss_with(offsets, "")
+    }
+
+    fn loss_with(&self, offsets: Range<Offset>, addition: &str) -> Error {
         let cause = format!(
-            "offsets {} to {} are lost; restore their segment, run `kseg repair` on this folder, or read the other records \
+            "offsets {} to {} are lost{addition}; restore their segment, run `kseg repair` on this folder, or read the other records \
              with `Log::open`",
             offsets.start,
             offsets.end.get() - 1

@@ -84,9 +84,10 @@ impl Loading<'_> {
         let expected = Some(self.recovery_point).filter(|&point| point > Offset::ZERO);
         let mut is_intact = last.is_as_left(expected).map_err(|e| log.wrap(e))?;
 
-        // A store's manifest shows a raised last offset, unless all records are deleted. Recovery then finds the gap.
-        if is_intact && log.dir_rules().has_consecutive_offsets && expected == Some(self.log_start) {
-            is_intact = last.next_offset().map_err(|e| log.wrap(e))? <= self.log_start;
+        // Recovery finds the gap before a raised last offset. A store's manifest shows it too, unless all records are deleted.
+        let is_emptied_store = log.dir_rules().has_consecutive_offsets && expected == Some(self.log_start);
+        if is_intact && expected.is_some() && (log.is_unreplicated || is_emptied_store) {
+            is_intact = last.next_offset().map_err(|e| log.wrap(e))? <= self.recovery_point;
             self.report.left_at = expected.filter(|_| !is_intact);
         }
 
