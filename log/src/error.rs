@@ -386,6 +386,18 @@ pub enum Error {
         /// The partition's directory.
         dir: PathBuf,
     },
+    /// A [`BatchWriter`](crate::BatchWriter) cannot sync all of its records, because a failed append has discarded some.
+    #[error(
+        "{dir}: a failed append discarded {records} of the records that this `BatchWriter` had accepted; \
+         call `clear`, and append them again"
+    )]
+    #[non_exhaustive]
+    Discarded {
+        /// The partition's directory.
+        dir: PathBuf,
+        /// The number of discarded records.
+        records: usize,
+    },
     /// Like [`DurableRecordsCorrupt`](Self::DurableRecordsCorrupt), from a store or [`Log::open_unreplicated`](crate::Log::open_unreplicated).
     #[error(
         "{path}: durable records are corrupt at position {position} (offset {offset}); nothing was truncated; \
@@ -502,7 +514,10 @@ impl Error {
             Error::Topics { .. } | Error::Metadata { .. } | Error::Newer { .. } => "IOException",
             Error::Topic { problem, .. } => problem.kafka_name(),
             Error::TopicId { .. } | Error::SharedTopicId { .. } => "InconsistentTopicIdException",
-            Error::Duplicate { .. } | Error::Busy { .. } | Error::Unflushed { .. } => "IllegalStateException",
+            Error::Duplicate { .. }
+            | Error::Busy { .. }
+            | Error::Unflushed { .. }
+            | Error::Discarded { .. } => "IllegalStateException",
             Error::InvalidArgument { .. } => "IllegalArgumentException",
             Error::Config(source) => source.kafka_name(),
             Error::NotADirectory { .. } | Error::PartitionFolder { .. } => "IOException",

@@ -31,9 +31,10 @@ impl Log {
     ///
     /// - Durable records are committed: the open and each flush advance the high watermark.
     /// - Recovery truncates only what a crash can explain. For that, a roll waits for a sync.
-    /// - Only compaction leaves gaps. An append after one is rejected, and a truncation inside a batch ends the log before it.
-    /// - A missing segment fails the open, which reads the end of each segment. If a crash can also explain the evidence, the
-    ///   [`load_report`](Log::load_report) names the loss instead.
+    /// - Only compaction leaves gaps in the offsets, so an append that would skip offsets is rejected. A truncation to the middle of
+    ///   a batch moves the log end to the start of that batch.
+    /// - The open reads the end of each segment, and fails if a segment is missing. If a crash can also explain what it finds, it
+    ///   succeeds, and the [`load_report`](Log::load_report) names the loss.
     ///
     /// # Errors
     /// Those of [`open`](Log::open), [`RecoveryRefused`](crate::Error::RecoveryRefused) for damage, and
@@ -73,15 +74,17 @@ impl Log {
 
     /// Makes all records appended so far durable. Concurrent calls share one sync.
     ///
-    /// In a log without replicas, this also commits the records, so that [`Isolation::Committed`] reads them. Records that a
-    /// [`BatchWriter`](crate::BatchWriter) still buffers are not appended yet: call [its `sync`](crate::BatchWriter::sync). In async
-    /// code, await [`durability`](Log::durability).
+    /// After [`Log::open_unreplicated`] or [`LogDir::open_unreplicated`], this also commits the records, so that
+    /// [`Isolation::Committed`] reads them. Records that a [`BatchWriter`](crate::BatchWriter) still buffers are not appended yet:
+    /// call [its `sync`](crate::BatchWriter::sync), or `sync_async` in async code.
     ///
     /// # Errors
     /// Those of [`flush`](Log::flush), which is Kafka's name for this call. After a failed sync, the log rejects appends until it is
     /// reopened.
     pub fn sync(&self) -> Result<()> {
-        self.flush(false)
+        self.flush(false)?;
+        self.commit_synced();
+        Ok(())
     }
 
     /// Returns a reader of the records from `offset` on.
@@ -143,8 +146,8 @@ impl Log {
     ///
     /// The size and time limits apply only if `cleanup.policy` includes `delete`. Only a prefix of the log is
     /// deleted, and never a segment with records at or above the high watermark. If every segment qualifies,
-    /// the log rolls first. It also does if all records are deleted and the active segment is larger than the free disk space.
-    /// A tiered topic loses nothing, because only its broker knows which segments are uploaded.
+    /// the log rolls first. To free space, it also rolls if the active segment has only deleted records, and is larger than the
+    /// free disk space. A tiered topic loses nothing, because only its broker knows which segments are uploaded.
     /// The limits also do not apply to a store's partition that has segments in an archive.
     ///
     /// The log start offset is raised before segments are removed. Files are renamed immediately and deleted
@@ -200,6 +203,9 @@ impl LogDir {
     /// | Reject batches that decompress to more than 32 MiB | [`limit_decompression`](Self::limit_decompression) |
     /// | Recover every log, and make its records durable and then visible | [`load_all`](Self::load_all), [`Log::flush`], [`Log::advance_high_watermark`] |
     /// | Start retention and checkpoints | [`start_background`](Self::start_background) |
+    ///
+    /// [`Log::sync`] and the syncs of a [`BatchWriter`](crate::BatchWriter) commit their records. After [`commit`](Self::commit) or
+    /// [`Log::flush`], call [`Log::advance_high_watermark`] yourself.
     ///
     /// Compaction needs a cleaner: see [`set_compaction`](Self::set_compaction). `examples/broker` in the repository is a
     /// complete program.

@@ -31,8 +31,8 @@
 //! record. [`Log::open`] recovers as a Kafka broker does: it truncates the log at the first damage, and expects a leader to send
 //! those records again.
 //!
-//! Consumer reads, retention and compaction stop at the high watermark. [`Log::open_unreplicated`] advances it with each flush.
-//! With replicas, the caller advances it with [`Log::advance_high_watermark`].
+//! Consumer reads, retention and compaction stop at the high watermark, which is the end of the committed records. After either
+//! `open_unreplicated`, [`Log::sync`] advances it. With replicas, the caller advances it with [`Log::advance_high_watermark`].
 //!
 //! Time comes from a [`Clock`] and background tasks run on a [`Scheduler`]. The caller can replace both.
 #![cfg_attr(docsrs, feature(doc_cfg))]

@@ -315,6 +315,11 @@ impl Inner {
         self.is_unreplicated || self.shared.as_ref().is_some_and(|dir| dir.settings.syncs_before_roll())
     }
 
+    /// Returns whether the log is in a directory from [`LogDir::open_unreplicated`](crate::LogDir::open_unreplicated).
+    fn is_on_single_node(&self) -> bool {
+        self.shared.as_ref().is_some_and(|dir| dir.settings.is_single_node())
+    }
+
     /// Reports an error in `result` to the data directory, which may go offline.
     #[inline]
     fn note<T>(&self, result: &Result<T>) {

@@ -1,5 +1,6 @@
 //! `Log::append_record`, and the syncs of a `BatchWriter`.
 
+use std::path::Path;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Waker};
@@ -7,9 +8,14 @@ use std::task::{Context, Waker};
 use futures::executor::block_on;
 use kseg_format::{Batches, Codec, TimestampType};
 use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, Moment, PowerLoss, Watched};
-use kseg_log::{BatchWriter, Error, Isolation, Log, OpenOptions, Timestamp, WriterOptions};
+use kseg_log::{
+    BatchWriter, BrokerConfig, Error, Isolation, Log, LogDir, LogDirOptions, OpenOptions, Timestamp,
+    TopicPartition, WriterOptions,
+};
 
 use crate::support::*;
+
+const ENOSPC: i32 = 28;
 
 fn open(bench: &Bench) -> Arc<Log> {
     Arc::new(Log::open_unreplicated(&bench.dir, bench.options()).unwrap())
@@ -183,6 +189,64 @@ fn a_failed_roll_leaves_the_records_of_an_async_sync_buffered() {
 
     assert!(synced.is_err());
     assert_eq!((writer.waiting(), log.log_end_offset().get()), (1, 3));
+}
+
+type WriterSync = fn(&mut BatchWriter) -> kseg_log::Result<()>;
+
+const WRITER_SYNCS: [WriterSync; 2] = [BatchWriter::sync, |writer| block_on(writer.sync_async())];
+
+#[test]
+fn a_sync_fails_until_the_caller_has_acknowledged_the_discarded_records() {
+    for sync in WRITER_SYNCS {
+        let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
+        let log = open(&Bench::on(faulty.clone(), &[]));
+        let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+        let append_both = |writer: &mut BatchWriter| {
+            [b"a", b"b"].map(|value| writer.append(None, None, Some(value), &[]).unwrap());
+        };
+        append_both(&mut writer);
+
+        faulty.inject(Fault::on(Call::Write).always().error(ENOSPC));
+        sync(&mut writer).unwrap_err();
+        faulty.clear();
+
+        for _ in 0..2 {
+            let repeated = sync(&mut writer);
+            assert!(matches!(repeated, Err(Error::Discarded { records: 2, .. })), "{repeated:?}");
+        }
+
+        writer.clear();
+        append_both(&mut writer);
+        sync(&mut writer).unwrap();
+        assert_eq!(committed_values(&log), [b"a", b"b"]);
+    }
+}
+
+#[test]
+fn a_sync_commits_in_a_directory_only_if_it_has_no_replicas() {
+    for is_replicated in [false, true] {
+        let (path, backend) = (Path::new("/data"), kseg_io_backends::open("memory").unwrap());
+        let dir = if is_replicated {
+            LogDir::open(path, LogDirOptions::new(backend))
+        } else {
+            LogDir::open_unreplicated(path, backend, &BrokerConfig::default())
+        };
+        let dir = dir.unwrap();
+        let log = dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap();
+        let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+        let mut counts = Vec::new();
+
+        log.append_record(None, Some(b"single")).unwrap();
+        log.sync().unwrap();
+        counts.push(committed_values(&log).len());
+        for sync in WRITER_SYNCS {
+            writer.append(None, None, Some(b"writer"), &[]).unwrap();
+            sync(&mut writer).unwrap();
+            counts.push(committed_values(&log).len());
+        }
+
+        assert_eq!(counts, if is_replicated { [0, 0, 0] } else { [1, 2, 3] });
+    }
 }
 
 #[test]

@@ -27,7 +27,7 @@ impl LogDir {
         let options = LogDirOptions::new(backend).for_broker(config);
         let threads = options.shutdown_threads;
         let dir = LogDir::open_embedded(path, options)?;
-        dir.inner.shared.settings.expect_producers();
+        dir.inner.shared.settings.set_single_node();
         dir.protect_durable_records();
         dir.enable_journal(JOURNAL_BYTES);
         dir.limit_decompression(DECOMPRESSED_BYTES);

@@ -17,7 +17,7 @@ struct State {
     /// The mode that the caller has selected.
     selected: RecoveryMode,
     decompressed_limit: Option<usize>,
-    expects_producers: bool,
+    is_single_node: bool,
 }
 
 /// The progress of opening a directory.
@@ -33,8 +33,7 @@ pub(crate) enum Phase {
 
 impl DirSettings {
     pub(crate) fn new(rules: DirRules, selected: RecoveryMode) -> Self {
-        let state =
-            State { phase: Phase::Locked, selected, decompressed_limit: None, expects_producers: false };
+        let state = State { phase: Phase::Locked, selected, decompressed_limit: None, is_single_node: false };
         DirSettings { rules, state: Mutex::new(state) }
     }
 
@@ -76,13 +75,13 @@ impl DirSettings {
         self.state.lock().decompressed_limit
     }
 
-    /// Returns whether Kafka's producers write to the logs, so that a missing snapshot does not mean that there are none.
-    pub(crate) fn expects_producers(&self) -> bool {
-        self.state.lock().expects_producers
+    /// Returns whether the directory belongs to a broker without replicas.
+    pub(crate) fn is_single_node(&self) -> bool {
+        self.state.lock().is_single_node
     }
 
-    pub(crate) fn expect_producers(&self) {
-        self.state.lock().expects_producers = true;
+    pub(crate) fn set_single_node(&self) {
+        self.state.lock().is_single_node = true;
     }
 
     pub(crate) fn protect_durable_records(&self) {

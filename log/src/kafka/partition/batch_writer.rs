@@ -136,6 +136,8 @@ pub struct BatchWriter {
     /// The size above which the next record starts another batch of the same write.
     split_above: usize,
     tracking: Tracking,
+    /// The number of accepted records that failed appends have discarded since the last `clear`.
+    discarded: usize,
 }
 
 /// Whether the log counts a writer among those with buffered records.
@@ -212,6 +214,7 @@ impl BatchWriter {
             last: None,
             split_above: usize::MAX,
             tracking: Tracking::Empty,
+            discarded: 0,
         }
     }
 
@@ -221,7 +224,8 @@ impl BatchWriter {
     /// A record that the topic does not accept fails alone, and buffered records are kept: [`Error::Validation`] for a missing
     /// key, a timestamp out of range or a record above `max.decompressed.message.bytes`,
     /// [`Error::RecordTooLarge`], [`Error::RecordSetTooLarge`], or [`Error::InvalidArgument`]
-    /// for a negative timestamp. Other errors are those of [`flush`](Self::flush). The record is not buffered after any error.
+    /// for a negative timestamp. Other errors are those of [`flush`](Self::flush), which also discards the records that were
+    /// buffered earlier. The new record is not buffered after any error.
     ///
     /// # Examples
     /// ```
@@ -313,9 +317,10 @@ impl BatchWriter {
         Ok(true)
     }
 
-    /// Discards the buffered records.
+    /// Discards the buffered records. After a failed append, this also lets [`sync`](Self::sync) succeed again.
     pub fn clear(&mut self) {
         self.builder.clear();
+        self.discarded = 0;
         self.since_ms = None;
         self.untrack();
     }
@@ -399,10 +404,11 @@ impl BatchWriter {
 
     /// Appends the buffered records, making them readable. Returns `None` if there are none.
     ///
-    /// Like the flush of a `BufWriter`, this does not make them durable. [`sync`](Self::sync) does both.
+    /// This does not make them durable. [`sync`](Self::sync) does both.
     ///
     /// # Errors
-    /// The same as [`Log::append_as_leader`]. If the append fails, the buffered records are discarded.
+    /// The same as [`Log::append_as_leader`]. If the append fails, the buffered records are discarded, and
+    /// [`sync`](Self::sync) fails until you call [`clear`](Self::clear).
     pub fn flush(&mut self) -> Result<Option<AppendInfo>> {
         let sent = self.send(false)?.map(Appended::finish);
         sent.transpose()
@@ -411,9 +417,16 @@ impl BatchWriter {
     /// Appends the buffered records, and waits until everything that this writer has appended is durable.
     ///
     /// # Errors
-    /// Those of [`flush`](Self::flush) and [`Log::sync`].
+    /// Those of [`flush`](Self::flush) and [`Log::sync`]. [`Error::Discarded`] if an earlier append has failed, as on a full disk,
+    /// and has discarded records. Call [`clear`](Self::clear), and append them again.
     pub fn sync(&mut self) -> Result<()> {
-        self.flush_durable()?.map_or(Ok(()), |(_, durable)| durable.wait())
+        self.check_nothing_discarded()?;
+
+        if let Some((_, durable)) = self.flush_durable()? {
+            durable.wait()?;
+        }
+        self.log.commit_synced();
+        Ok(())
     }
 
     /// Works like [`sync`](Self::sync), but leaves the sync, and the roll of a full segment, to other threads.
@@ -425,6 +438,8 @@ impl BatchWriter {
     /// # Errors
     /// The same as [`sync`](Self::sync). If the roll fails, the records stay buffered.
     pub async fn sync_async(&mut self) -> Result<()> {
+        self.check_nothing_discarded()?;
+
         if !self.builder.is_empty() {
             let planned = self.planned_append();
             if self.log.inner.may_wait_for_roll(planned) {
@@ -437,9 +452,17 @@ impl BatchWriter {
             Some(appended) => appended.into_handle(),
             None => self.flush_durable()?.map(|(_, durable)| durable),
         };
-        match durable {
-            Some(durable) => durable.await,
-            None => Ok(()),
+        if let Some(durable) = durable {
+            durable.await?;
+        }
+        self.log.commit_synced();
+        Ok(())
+    }
+
+    fn check_nothing_discarded(&self) -> Result<()> {
+        match self.discarded {
+            0 => Ok(()),
+            records => Err(Error::Discarded { dir: self.log.dir().to_owned(), records }),
         }
     }
 
@@ -464,7 +487,7 @@ impl BatchWriter {
     /// If the segment is full, this call waits for its roll. In async code, use [`sync_async`](Self::sync_async).
     ///
     /// The [`AppendInfo`] describes the last batch, even if an earlier call appended it. Returns `None` only if all of the
-    /// writer's records are already durable.
+    /// writer's appended records are already durable.
     ///
     /// # Errors
     /// The same as [`flush`](Self::flush). The handle reports sync errors.
@@ -561,8 +584,20 @@ impl BatchWriter {
         Ok(Offset::new(end))
     }
 
+    /// Appends the buffered records, or counts them as discarded.
     #[inline(always)]
     fn send(&mut self, durable: bool) -> Result<Option<Appended>> {
+        let records = self.waiting();
+        let sent = self.encode_and_append(durable);
+
+        if sent.is_err() {
+            self.discarded = self.discarded.saturating_add(records);
+        }
+        sent
+    }
+
+    #[inline(always)]
+    fn encode_and_append(&mut self, durable: bool) -> Result<Option<Appended>> {
         self.since_ms = None;
         self.untrack();
         if self.builder.is_empty() {

@@ -67,6 +67,13 @@ impl Log {
         self.inner.move_high_watermark(|_| offset)
     }
 
+    /// Commits the durable records of a single node's log. A standalone log without replicas does so in each flush.
+    pub(crate) fn commit_synced(&self) {
+        if self.inner.is_on_single_node() {
+            self.advance_high_watermark(self.recovery_point());
+        }
+    }
+
     /// Sets or removes the high watermark observer. A new observer is first called on the next change.
     pub fn observe(&self, observer: Option<Observer>) {
         self.inner.writer.lock().observer = observer;

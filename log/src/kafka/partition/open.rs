@@ -96,6 +96,9 @@ pub struct OpenOptions {
     /// The I/O backend.
     pub backend: Arc<dyn Backend>,
     /// The topic's configuration.
+    ///
+    /// If the parent folder has saved settings for the topic, as a store's or a broker's does, they replace the values that equal
+    /// Kafka's defaults. [`Log::config`] returns the result.
     pub config: LogConfig,
     /// Whether recovery may be skipped. [`Log::open`] only skips it if the log's checkpoint confirms a clean close. Set this to
     /// `false` to check every batch from `recovery_point` on in any case. Default: `true`.

@@ -365,8 +365,8 @@ impl Inner {
 
     /// Returns whether a clean shutdown needs no snapshot, so that the next open takes its absence for an empty state.
     fn needs_no_snapshot(&self, writer: &Writer) -> bool {
-        let expects_producers = self.shared.as_ref().is_some_and(|dir| dir.settings.expects_producers());
-        self.could_omit_snapshot(writer) && !expects_producers
+        // Kafka's producers write to a broker, so a missing snapshot does not mean that there are none.
+        self.could_omit_snapshot(writer) && !self.is_on_single_node()
     }
 
     /// A log with several segments keeps its snapshots, because they shorten the recovery after a crash.
