@@ -51,7 +51,7 @@ pub struct OffsetIndex<R> {
 impl OffsetIndex<MemoryRegion> {
     /// Creates an empty index in memory with room for `entries` entries.
     ///
-    /// `base` is the segment's base offset.
+    /// `base` is the segment's base offset. Unlike a `Vec`, the index does not grow: an append to a full one fails.
     ///
     /// # Panics
     /// Panics if the size exceeds `isize::MAX` bytes.

@@ -49,7 +49,7 @@ pub struct TimeIndex<R> {
 impl TimeIndex<MemoryRegion> {
     /// Creates an empty index in memory with room for `entries` entries. It also has the slot that a roll or close uses.
     ///
-    /// `base` is the segment's base offset.
+    /// `base` is the segment's base offset. Unlike a `Vec`, the index does not grow: an append to a full one fails.
     ///
     /// # Panics
     /// Panics if the size exceeds `isize::MAX` bytes.
