@@ -80,18 +80,25 @@ fn a_failure_of_the_only_changed_topic_leaves_a_whole_state() {
 
 #[test]
 fn the_stored_segments_of_a_failing_partition_are_not_sent_again() {
-    let (fixture, client) = (Fixture::new(), Client::default());
-    fixture.edit(|store| {
-        store.topic_with("events", rolling()).unwrap();
-        (0..4).for_each(|_| _ = add_segment(store, "events").unwrap());
-    });
-    let refusal = Refusal { method: "put", object: format!("{:020}.log", 9), is_denied: true };
-    client.state().link.refusal = Some(refusal);
-    client.archive().push(fixture.path("data")).unwrap_err();
+    for seed in 0..3 {
+        simulate(seed, || {
+            let (fixture, client) = (Fixture::new(), Client::default());
+            fixture.edit(|store| {
+                store.topic_with("events", rolling()).unwrap();
+                (0..4).for_each(|_| _ = add_segment(store, "events").unwrap());
+            });
 
-    assert_eq!(client.other().archive().push(fixture.path("data")).unwrap().uploaded_segments, 1);
-    assert_eq!(ends(&client), [12]);
-    assert_exact(&client);
+            // A denial cancels the partition's running puts. On a slow link, the earlier ones have ended by then.
+            client.state().link.bytes_per_second = Some(10_000);
+            let refusal = Refusal { method: "put", object: format!("{:020}.log", 9), is_denied: true };
+            client.state().link.refusal = Some(refusal);
+            client.archive().push(fixture.path("data")).unwrap_err();
+
+            assert_eq!(client.other().archive().push(fixture.path("data")).unwrap().uploaded_segments, 1);
+            assert_eq!(ends(&client), [12]);
+            assert_exact(&client);
+        });
+    }
 }
 
 #[test]

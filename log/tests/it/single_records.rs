@@ -202,7 +202,9 @@ fn a_sync_fails_until_the_caller_has_acknowledged_the_discarded_records() {
         let log = open(&Bench::on(faulty.clone(), &[]));
         let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
         let append_both = |writer: &mut BatchWriter| {
-            [b"a", b"b"].map(|value| writer.append(None, None, Some(value), &[]).unwrap());
+            for value in [b"a", b"b"] {
+                writer.append(None, None, Some(value), &[]).unwrap();
+            }
         };
         append_both(&mut writer);
 
