@@ -11,6 +11,7 @@ use kseg_store::Store;
 use crate::fixture::{Fixture, PART_BYTES, assert_records, fill, partition, small_segments};
 use crate::link::Refusal;
 use crate::records::assert_has;
+use crate::sample::some;
 use crate::scratch::scratch;
 use crate::server::Client;
 use crate::simulation::simulate;
@@ -29,7 +30,8 @@ pub(crate) fn first_id(client: &Client) -> String {
 #[test]
 fn a_topic_whose_requests_keep_failing_is_left_out_and_reported() {
     let methods = ["", "put", "start", "part", "complete"];
-    for (method, is_denied) in methods.into_iter().flat_map(|method| [(method, true), (method, false)]) {
+    let cases = methods.into_iter().flat_map(|method| [(method, true), (method, false)]);
+    for (method, is_denied) in some(3, cases) {
         let partial = simulate(0, move || {
             let (fixture, client) = (Fixture::new(), Client::default());
             let append = |count| {

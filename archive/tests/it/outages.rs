@@ -9,6 +9,7 @@ use kseg_store::{ErrorKind, Store};
 
 use crate::fixture::{Fixture, PART_BYTES, assert_records, fill, partition, wait_until};
 use crate::link::{Outages, Trigger};
+use crate::sample::some;
 use crate::server::{Client, Fault};
 use crate::simulation::simulate;
 use crate::stores::{add_segment, assert_exact, rolling, try_open, view, with_restored};
@@ -170,7 +171,7 @@ fn a_push_keeps_its_parts_across_short_outages() {
 
 #[test]
 fn a_push_outlasts_one_fault_at_any_request_after_the_first() {
-    for fault in [Fault::Fail, Fault::LostReply] {
+    for fault in some(1, [Fault::Fail, Fault::LostReply]) {
         simulate(0, move || {
             let fixture = Fixture::new();
             fixture.edit(|store| fill(&partition(store, "events"), 40));

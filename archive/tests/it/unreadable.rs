@@ -13,7 +13,10 @@ use kseg_store::{Record, Store, TopicConfig};
 use crate::broker::{batches, write_identity};
 use crate::fixture::{Fixture, assert_records, fill, partition};
 use crate::records::assert_has;
+use crate::sample::some;
 use crate::scratch::scratch;
+use crate::server::Client;
+use crate::simulation::simulate;
 
 const ACTIVE: &str = "00000000000000000000.log";
 const ID: &str = PartitionMetadata::FILE_NAME;
@@ -80,7 +83,7 @@ fn a_store_is_pushed_without_its_unreadable_partitions() {
     for state in ["closed", "unsealed", "open"] {
         // Without the final list of segments, a directory in the place of one counts as a lost segment.
         let other = (state == "closed").then_some((ACTIVE, Directory));
-        for (file, obstacle) in cases.into_iter().chain(other) {
+        for (file, obstacle) in some(2, cases.into_iter().chain(other)) {
             println!("{state} {file} {obstacle:?}");
             let fixture = Fixture::new();
             let (archive, dir) = (&fixture.archive, fixture.path("data"));
@@ -170,13 +173,15 @@ fn an_extra_folder_is_left_out_and_keeps_the_partition_count() {
 
 #[test]
 fn a_folder_with_the_id_of_another_topic_is_left_out() {
-    let fixture = Fixture::new();
-    fixture.edit(|store| append(store, 3));
-    let id = PartitionMetadata::new(Uuid::from_bytes([9; 16])).to_bytes();
-    fs::write(fixture.path("data/bad-0").join(ID), id).unwrap();
+    simulate(0, || {
+        let (fixture, client) = (Fixture::new(), Client::default());
+        fixture.edit(|store| append(store, 3));
+        let id = PartitionMetadata::new(Uuid::from_bytes([9; 16])).to_bytes();
+        fs::write(fixture.path("data/bad-0").join(ID), id).unwrap();
 
-    assert_has(fixture.archive.push(fixture.path("data")).unwrap_err(), "bad-0 was not uploaded");
-    assert_eq!(ends(&fixture.archive), "bad[0] good[3] worse[3]");
+        assert_has(client.archive().push(fixture.path("data")).unwrap_err(), "bad-0 was not uploaded");
+        assert_eq!(ends(&client.archive()), "bad[0] good[3] worse[3]");
+    });
 }
 
 #[test]

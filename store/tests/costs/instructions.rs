@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use kseg_io_backends::Metered;
 
+use crate::sample::some;
 use crate::skip::skip;
 use crate::table::{BASE, Row, Size, State, Subject};
 
@@ -15,22 +16,25 @@ use crate::table::{BASE, Row, Size, State, Subject};
 const IS_COUNTED: &str = "KSEG_COSTS_COUNTED";
 /// The calls of each row. The lowest count leaves out a cold cache, a growing buffer and a contended lock.
 const REPEATS: usize = 3;
+/// The dimensions of a quick run. Filling a log under Valgrind takes seconds.
+const QUICK_DIMENSIONS: usize = 2;
 
 /// Fails with all rows whose instructions grow more than they allow. Call it once in a test.
 pub(crate) fn check<S: Subject>(rows: &[&Row<S>]) {
+    let dimensions = Vec::from_iter(some(QUICK_DIMENSIONS, S::DIMENSIONS.iter().copied()));
     if std::env::var_os(IS_COUNTED).is_some() {
         run(rows, BASE);
-        S::DIMENSIONS.iter().for_each(|&dimension| run(rows, BASE.grown(dimension)));
+        dimensions.iter().for_each(|&dimension| run(rows, BASE.grown(dimension)));
         return;
     }
     let Some(counts) = count_current_test() else { return };
-    assert_eq!(counts.len(), (1 + S::DIMENSIONS.len()) * rows.len() * REPEATS, "each call has a count");
+    assert_eq!(counts.len(), (1 + dimensions.len()) * rows.len() * REPEATS, "each call has a count");
 
     let lowest = Vec::from_iter(counts.chunks(REPEATS).map(|repeats| *repeats.iter().min().unwrap()));
     let (small, grown) = lowest.split_at(rows.len());
     let mut failures = Vec::new();
 
-    for (dimension, large) in S::DIMENSIONS.iter().zip(grown.chunks(rows.len())) {
+    for (dimension, large) in dimensions.iter().zip(grown.chunks(rows.len())) {
         for ((row, &before), &after) in rows.iter().zip(small).zip(large) {
             let change = format!("{}: instructions go from {before} to {after} with {dimension:?}", row.name);
             println!("{change}");

@@ -11,6 +11,7 @@ mod index_memory;
 mod instructions;
 mod log_calls;
 mod retention;
+mod sample;
 mod skip;
 mod store_calls;
 mod table;
