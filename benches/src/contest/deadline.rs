@@ -1,6 +1,6 @@
 //! The time by which measuring should end.
 //!
-//! The default run has 165 s, and `--quick` has 60 s. A run with selected workloads, backends or duration has a
+//! The default run has 155 s, and `--quick` has 60 s. A run with selected workloads, backends or duration has a
 //! limit only with `--time-limit`. A further round starts only if it should end in time, and a scenario that does not
 //! fit is skipped with a message. A slice is never interrupted, so a disk that stalls can exceed the limit.
 //!

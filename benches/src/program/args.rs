@@ -18,7 +18,7 @@ const TINY: Plan = Plan { rounds: 2, slice: Duration::from_millis(2) };
 /// The plans of `--design` and of `--rates`: by default, with `--quick` and with `--full`.
 const DESIGN: [Plan; 3] = [plan(12, 400), plan(6, 200), plan(24, 1000)];
 const RATES: [Plan; 3] = [plan(3, 1000), plan(1, 1000), plan(5, 3000)];
-const DEFAULT_TIME: Duration = Duration::from_secs(165);
+const DEFAULT_TIME: Duration = Duration::from_secs(155);
 const QUICK_TIME: Duration = Duration::from_secs(60);
 const MAX_ROUNDS: usize = 1_000_000;
 const MAX_SLICE: Duration = Duration::from_secs(86_400);
@@ -104,7 +104,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "COUNT", value_parser = count, help_heading = "Duration")]
     pub(crate) rounds: Option<usize>,
     /// End within this time, such as 10m: leave out rounds and scenarios that do not fit, and use spare time for
-    /// undecided rows [default: 165s, or 1m with --quick; none if other flags select the workloads, backends or duration]
+    /// undecided rows [default: 155s, or 1m with --quick; none if other flags select the workloads, backends or duration]
     #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Duration")]
     #[arg(conflicts_with_all = ["soak", "render"])]
     time_limit: Option<Duration>,
@@ -285,7 +285,7 @@ mod tests {
     #[test]
     fn only_the_preset_runs_have_a_time_limit_by_default() {
         let seconds = |flag| Args::parse_from(["", flag]).time_limit(false).map(|limit| limit.as_secs());
-        assert_eq!(["--dir=a", "--quick", "--time-limit=5m"].map(seconds), [165, 60, 300].map(Some));
+        assert_eq!(["--dir=a", "--quick", "--time-limit=5m"].map(seconds), [155, 60, 300].map(Some));
         assert_eq!(["--full", "--rounds=13", "--soak=1h", "--scenarios=all"].map(seconds), [None; 4]);
     }
 
