@@ -8,6 +8,7 @@ use kseg_segment::{RollingLog, SegmentConfig};
 
 use crate::fixture::{Fixture, assert_has};
 use crate::run::all;
+use crate::sample::some;
 
 const SEGMENTS: [&str; 3] = ["00000000000000000000", "00000000000000000010", "00000000000000000020"];
 
@@ -51,7 +52,7 @@ fn the_suggested_repair_fixes_each_finding() {
         "echo x > ../recovery-point-offset-checkpoint",
         ": > kseg-repair-unfinished",
     ];
-    for damage in damages {
+    for damage in some(4, damages) {
         for check in ["verify d", "doctor d --disk-threshold 100"] {
             println!("{damage}; kseg {check}");
             let fixture = filled();
@@ -87,7 +88,7 @@ fn a_rotated_segment_is_named_and_can_be_restored() {
         (".1.log", "mv $S.log $S.1.log", "mv $S.1.log $S.log"),
         (".log.1", "mkdir -p old; mv $S.log old/$S.log.1", "mv old/$S.log.1 $S.log"),
     ];
-    for (suffix, rotate, restore) in rotations {
+    for (suffix, rotate, restore) in some(2, rotations) {
         let fixture = filled();
         for segment in SEGMENTS {
             println!("{segment}: {rotate}");

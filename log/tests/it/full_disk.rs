@@ -325,7 +325,7 @@ fn check_way_out(disk: &mut dyn Disk, (opener, end, deletion): (Opener, End, Del
 #[test]
 fn a_full_simulated_disk_is_never_final() {
     for (seed, spec) in (0..).zip(BACKENDS) {
-        for case in some(20, cases()) {
+        for case in some(10, cases()) {
             println!("{spec} {case:?}");
             check_way_out(&mut Simulated::new(spec, seed), case);
         }

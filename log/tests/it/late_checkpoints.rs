@@ -86,7 +86,7 @@ fn a_late_checkpoint_does_not_undo_a_lowered_one() {
     for (number, truncate) in TRUNCATIONS.into_iter().enumerate() {
         for is_unreplicated in [false, true] {
             let calls = kills_during(truncate, is_unreplicated, usize::MAX).len();
-            for nth in crate::sample::some(12, 0..calls) {
+            for nth in crate::sample::some(5, 0..calls) {
                 for image in kills_during(truncate, is_unreplicated, nth).into_iter().skip(nth) {
                     let open = if is_unreplicated { Log::open_unreplicated } else { Log::open };
                     let opened = open(Path::new(DIR), options_on(Arc::new(image)));

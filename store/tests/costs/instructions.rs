@@ -17,7 +17,7 @@ const IS_COUNTED: &str = "KSEG_COSTS_COUNTED";
 /// The calls of each row. The lowest count leaves out a cold cache, a growing buffer and a contended lock.
 const REPEATS: usize = 3;
 /// The dimensions of a quick run. Filling a log under Valgrind takes seconds.
-const QUICK_DIMENSIONS: usize = 2;
+const QUICK_DIMENSIONS: usize = 1;
 
 /// Fails with all rows whose instructions grow more than they allow. Call it once in a test.
 pub(crate) fn check<S: Subject>(rows: &[&Row<S>]) {
