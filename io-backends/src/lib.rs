@@ -64,6 +64,7 @@ pub mod persist;
 #[cfg(all(test, not(loom)))]
 #[path = "../tests/support/skip.rs"]
 mod skip;
+mod slot_file;
 mod spec;
 mod sync;
 #[cfg(feature = "testing")]
@@ -89,6 +90,8 @@ pub use crate::os::create::creating_together;
 #[cfg(loom)]
 #[doc(hidden)]
 pub use crate::os::writeback::model::CountedFile;
+#[doc(hidden)]
+pub use crate::slot_file::{SlotFile, Slots};
 pub use crate::sync::spawn_blocking;
 #[doc(hidden)]
 pub use crate::sync::{
