@@ -156,7 +156,7 @@ mod tests {
     /// Returns a log whose sealed segment has one batch for each of `KEYS`.
     fn log() -> Log {
         let backend = kseg_io_backends::open("memory").unwrap();
-        let log = Log::open(Path::new("/t-0"), OpenOptions::new(backend)).unwrap();
+        let log = Log::open_replica(Path::new("/t-0"), OpenOptions::new(backend)).unwrap();
         for key in KEYS {
             let mut builder = RecordBatchBuilder::new(BatchOptions::default());
             builder.append(Some(Timestamp::new(1)), Some(key), Some(b"value"), &[]).unwrap();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     fn batches_on(backend: Arc<dyn Backend>, count: usize, records: usize) -> Log {
-        let log = Log::open(Path::new("/t-0"), OpenOptions::new(backend)).unwrap();
+        let log = Log::open_replica(Path::new("/t-0"), OpenOptions::new(backend)).unwrap();
         for _ in 0..count {
             let options = BatchOptions { codec: Codec::Gzip, ..BatchOptions::default() };
             let mut builder = RecordBatchBuilder::new(options);

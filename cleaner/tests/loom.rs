@@ -30,7 +30,7 @@ fn manager() -> Arc<Manager> {
         ..model::open_options(backend.clone())
     };
     let clock = options.clock.clone();
-    let log = Arc::new(Log::open(Path::new("/d/t-0"), options).expect("a log"));
+    let log = Arc::new(Log::open_replica(Path::new("/d/t-0"), options).expect("a log"));
     // The end of a backoff would hide a lost wake-up.
     let mut options = ManagerOptions::default();
     options.backoff_ms = u64::MAX;
@@ -187,7 +187,7 @@ fn a_reader_finds_the_latest_value_during_a_default_round() {
     model(|| {
         let mut options = model::open_options(kseg_io_backends::open("memory").expect("a backend"));
         options.config.cleanup_policy.compact = true;
-        let log = Arc::new(Log::open(Path::new("/d/t-0"), options).expect("a log"));
+        let log = Arc::new(Log::open_replica(Path::new("/d/t-0"), options).expect("a log"));
         let mut writer = BatchWriter::new(log.clone(), Default::default());
         for value in [b"old", b"new"] {
             writer.append(None, Some(b"key"), Some(value), &[]).expect("a record");

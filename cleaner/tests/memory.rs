@@ -51,7 +51,7 @@ fn more_keys_than_the_map_holds_are_cleaned_in_bounded_memory() {
     let backend = real_files::backend();
     let open =
         OpenOptions { config: LogConfig::from_pairs(config).unwrap(), ..OpenOptions::new(backend.clone()) };
-    let log = Arc::new(Log::open(&dir, open).unwrap());
+    let log = Arc::new(Log::open_replica(&dir, open).unwrap());
     let mut written = 0;
     while log.size() < data << 20 {
         let records = (written..written + BATCH_RECORDS).map(|n| (1, Some(key(n)), Some(n.to_be_bytes())));

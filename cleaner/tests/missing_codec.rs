@@ -77,7 +77,7 @@ fn recovery_and_compaction_keep_the_batches() {
     let stored = [batch(0), batch(1)].concat();
     let (_root, dir) = partition(&stored);
     let config = LogConfig::from_pairs([("cleanup.policy", "compact")]).unwrap();
-    let log = Log::open(&dir, OpenOptions { config, ..OpenOptions::new(backend()) }).unwrap();
+    let log = Log::open_replica(&dir, OpenOptions { config, ..OpenOptions::new(backend()) }).unwrap();
     let end = Offset::new(2);
     assert_eq!(log.log_end_offset(), end);
     assert_needs_gzip(log.records(Offset::ZERO, Isolation::LogEnd).unwrap().next().unwrap());

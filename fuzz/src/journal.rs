@@ -71,7 +71,7 @@ pub(crate) fn run(bytes: &[u8]) {
 fn open(backend: &Arc<dyn Backend>) -> kseg_log::Result<LogDir> {
     let config = LogConfig::from_pairs([("segment.index.bytes", "1024")]).unwrap();
     let scheduler = ManualScheduler::new(Arc::new(ManualClock::new(1000)));
-    LogDir::open(Path::new("/d"), LogDirOptions { config, scheduler, ..LogDirOptions::new(backend.clone()) })
+    LogDir::open_replica(Path::new("/d"), LogDirOptions { config, scheduler, ..LogDirOptions::new(backend.clone()) })
 }
 
 fn edit(backend: &dyn Backend, path: &Path, edits: &[u8], forge: bool) {

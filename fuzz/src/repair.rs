@@ -146,7 +146,7 @@ pub(crate) fn open(backend: Arc<dyn Backend>) -> kseg_log::Result<Log> {
         LogConfig::from_pairs([("index.interval.bytes", "100"), ("segment.index.bytes", "1024")]).unwrap();
     let clock = Arc::new(ManualClock::new(1000));
     let scheduler = ManualScheduler::new(clock.clone());
-    Log::open(Path::new(DIR), OpenOptions { config, clock, scheduler, ..OpenOptions::new(backend) })
+    Log::open_replica(Path::new(DIR), OpenOptions { config, clock, scheduler, ..OpenOptions::new(backend) })
 }
 
 fn build(script: &str) -> (Files, BTreeSet<Offset>) {

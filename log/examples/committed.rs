@@ -63,7 +63,7 @@ fn end(log: &Log, producer: i64, committed: bool) -> Result<(), Box<dyn Error>> 
 
 fn run() -> Result<[Records; 2], Box<dyn Error>> {
     let backend = kseg_io_backends::open("memory")?;
-    let log = Log::open(Path::new("/data/orders-0"), OpenOptions::new(backend))?;
+    let log = Log::open_replica(Path::new("/data/orders-0"), OpenOptions::new(backend))?;
     send(&log, 1, 0, "kept")?;
     send(&log, 2, 0, "taken back")?;
     end(&log, 1, true)?;

@@ -12,7 +12,7 @@ use kseg_log::{BatchWriter, Isolation, Log, Offset, OpenOptions};
 
 fn run(count: i64) -> Result<Vec<(Offset, String)>, Box<dyn Error>> {
     let backend = kseg_io_backends::open("memory")?;
-    let log = Arc::new(Log::open(Path::new("/data/lines-0"), OpenOptions::new(backend))?);
+    let log = Arc::new(Log::open_replica(Path::new("/data/lines-0"), OpenOptions::new(backend))?);
     let mut reader = log.records(Offset::ZERO, Isolation::HighWatermark)?;
     let writer = thread::spawn(move || {
         let mut writer = BatchWriter::new(log, WriterOptions::default());

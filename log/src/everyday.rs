@@ -27,7 +27,7 @@ impl Log {
     /// Opens or creates a log that has the only copy of its records, such as a write-ahead log, and recovers it after a crash.
     ///
     /// The name of `dir` must end with a partition number, as `orders-0` does. The log excludes other writers until it is closed
-    /// or dropped. It differs from one that [`open`](Log::open) returns for a replica:
+    /// or dropped. It differs from one that [`open`](Log::open_replica) returns for a replica:
     ///
     /// - Durable records are committed: the open and each flush advance the high watermark.
     /// - Recovery truncates only what a crash can explain. For that, a roll waits for a sync.
@@ -37,10 +37,10 @@ impl Log {
     ///   succeeds, and the [`load_report`](Log::load_report) names the loss.
     ///
     /// # Errors
-    /// Those of [`open`](Log::open), [`RecoveryRefused`](crate::Error::RecoveryRefused) for damage, and
+    /// Those of [`open`](Log::open_replica), [`RecoveryRefused`](crate::Error::RecoveryRefused) for damage, and
     /// [`Lost`](crate::Error::Lost) for missing records.
-    pub fn open_unreplicated(dir: &Path, options: OpenOptions) -> Result<Log> {
-        standalone::open(dir, options)
+    pub fn open_unreplicated(dir: impl AsRef<Path>, options: OpenOptions) -> Result<Log> {
+        standalone::open(dir.as_ref(), options)
     }
 
     /// Returns the problems found and repairs made when the log was opened.

@@ -28,7 +28,7 @@
 //! A Kafka broker can open the files this crate writes, and vice versa.
 //!
 //! Without replicas, use [`Log::open_unreplicated`] or [`LogDir::open_unreplicated`]. They fail rather than truncate a durable
-//! record. [`Log::open`] recovers as a Kafka broker does: it truncates the log at the first damage, and expects a leader to send
+//! record. [`Log::open_replica`] recovers as a Kafka broker does: it truncates the log at the first damage, and expects a leader to send
 //! those records again.
 //!
 //! Consumer reads, retention and compaction stop at the high watermark, which is the end of the committed records. After either

@@ -65,7 +65,7 @@ pub fn spawn<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> Jo
 /// Opens an empty log in memory with [`open_options`]. Must be called inside a model.
 pub fn log() -> Arc<Log> {
     let options = open_options(Arc::new(MemoryBackend::new()));
-    Arc::new(Log::open(Path::new("/model-0"), options).expect("an empty in-memory log opens"))
+    Arc::new(Log::open_replica(Path::new("/model-0"), options).expect("an empty in-memory log opens"))
 }
 
 /// Returns options with 48-byte indexes, a [`ManualClock`] and a [`ManualScheduler`].

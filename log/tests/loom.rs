@@ -374,7 +374,7 @@ fn append_concurrent_with_a_swap_is_kept() {
 fn shutdown_closes_a_concurrently_opened_log() {
     model(|| {
         let options = model::dir_options(memory());
-        let dir = Arc::new(LogDir::open(Path::new("/data"), options).expect("a directory"));
+        let dir = Arc::new(LogDir::open_replica(Path::new("/data"), options).expect("a directory"));
         let opener = model::spawn({
             let dir = dir.clone();
             move || dir.get_or_create(&TopicPartition::new("t", 0), None)
@@ -395,7 +395,7 @@ fn shutdown_waits_for_admitted_calls() {
     model(|| {
         let backend = memory();
         let options = model::dir_options(backend.clone());
-        let dir = Arc::new(LogDir::open(Path::new("/data"), options).expect("a directory"));
+        let dir = Arc::new(LogDir::open_replica(Path::new("/data"), options).expect("a directory"));
         // Listing the directory, writing the topic entry and creating its folder are separate calls.
         let maker = model::spawn({
             let dir = dir.clone();
@@ -467,7 +467,7 @@ fn a_close_wakes_waiting_readers_and_hides_no_commit() {
 
 /// Returns a directory with a journal, and a log with one journalled record.
 fn journalled() -> (Arc<LogDir>, Arc<Log>) {
-    let dir = LogDir::open(Path::new("/d"), model::dir_options(memory())).expect("a directory");
+    let dir = LogDir::open_replica(Path::new("/d"), model::dir_options(memory())).expect("a directory");
     dir.enable_journal(1 << 20);
     dir.create_topic("t", 1, []).expect("a topic");
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
@@ -526,7 +526,8 @@ fn a_truncation_leaves_no_concurrent_commit_in_the_journal() {
 fn a_deleted_log_never_writes_to_its_successor() {
     model(|| {
         let backend = memory();
-        let dir = LogDir::open(Path::new("/d"), model::dir_options(backend.clone())).expect("a directory");
+        let dir =
+            LogDir::open_replica(Path::new("/d"), model::dir_options(backend.clone())).expect("a directory");
         let partition = TopicPartition::new("t", 0);
         let old = dir.get_or_create(&partition, None).expect("a log");
         append_durable(&old, 0).wait().expect("durable");
@@ -656,7 +657,7 @@ impl Resuming {
         let options =
             LogDirOptions { clock, scheduler: scheduler.clone(), ..model::dir_options(backend.clone()) };
 
-        let dir = LogDir::open(Path::new("/d"), options).expect("a directory");
+        let dir = LogDir::open_replica(Path::new("/d"), options).expect("a directory");
         dir.create_topic("t", 1, []).expect("a topic");
         let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
         dir.enable_resume_points(4096);

@@ -84,7 +84,7 @@ fn many_partitions(path: &Path) {
     let backend = Arc::new(Metered::new(real_files::backend()));
     let options = LogDirOptions::new(backend.clone());
     let partition = |n: usize| TopicPartition::new("t", n as i32);
-    let dir = LogDir::open(path, options.clone()).expect("open");
+    let dir = LogDir::open_replica(path, options.clone()).expect("open");
     for n in 0..count {
         lead(&dir.get_or_create(&partition(n), None).expect("a log"), 100);
     }
@@ -92,7 +92,7 @@ fn many_partitions(path: &Path) {
 
     let before = (anonymous(), descriptors(), maps());
     let reads = backend.calls(Call::Read, "log").calls;
-    let dir = LogDir::open(path, options).expect("open");
+    let dir = LogDir::open_replica(path, options).expect("open");
     let summary = dir.load_all(LoadOptions::default()).expect("loaded");
     assert_eq!((summary.opened, summary.failed.len()), (count, 0));
     let memory = anonymous().saturating_sub(before.0) / count;
@@ -127,7 +127,7 @@ fn many_segments(path: &Path) {
         scheduler: ManualScheduler::new(Arc::new(ManualClock::new(0))),
         ..OpenOptions::new(backend.clone() as Arc<dyn Backend>)
     };
-    let log = Log::open(path, options.clone()).expect("a log");
+    let log = Log::open_replica(path, options.clone()).expect("a log");
     for _ in 0..count {
         lead(&log, 100);
     }
@@ -145,7 +145,7 @@ fn many_segments(path: &Path) {
     let before = (anonymous(), descriptors(), maps());
     let reads = backend.calls(Call::Read, "log").calls;
     let options = OpenOptions { recovery_point: Offset::new(count as i64), ..options };
-    let log = Log::open(path, options).expect("a log");
+    let log = Log::open_replica(path, options).expect("a log");
     let reads = backend.calls(Call::Read, "log").calls - reads;
     let memory = anonymous().saturating_sub(before.0) / count;
     let descriptors = descriptors().saturating_sub(before.1);
@@ -167,7 +167,7 @@ fn many_segments(path: &Path) {
 fn recovery(path: &Path) {
     let bytes = (number("KSEG_RECOVER", size(RECOVERED_MIB / 2, RECOVERED_MIB)) << 20) as u64;
     let options = OpenOptions::new(real_files::backend());
-    let log = Log::open(path, options.clone()).expect("a log");
+    let log = Log::open_replica(path, options.clone()).expect("a log");
     while log.size() < bytes {
         lead(&log, 16 << 10);
     }
@@ -185,7 +185,7 @@ fn recovery(path: &Path) {
             }
             peak
         });
-        let log = Log::open(path, OpenOptions { clean: false, ..options });
+        let log = Log::open_replica(path, OpenOptions { clean: false, ..options });
         done.store(true, Ordering::Release);
         assert_eq!(log.expect("recovered").log_end_offset(), end);
         watcher.join().expect("the watcher")

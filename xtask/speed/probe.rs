@@ -58,7 +58,7 @@ fn measure(mut operation: impl FnMut() -> Result, finish: impl Fn() -> Result) -
 
 fn open_log(dir: &Path) -> Result<Arc<Log>> {
     let options = OpenOptions::new(kseg_io_backends::open(StoreBuilder::DEFAULT_BACKEND)?);
-    Ok(Arc::new(Log::open(&dir.join("t-0"), options)?))
+    Ok(Arc::new(Log::open_unreplicated(&dir.join("t-0"), options)?))
 }
 
 fn log_flush(dir: &Path) -> Result<f64> {

@@ -84,7 +84,7 @@ fn the_directory_opens_with_every_record_and_its_configuration() {
     let data = root.path().join("data");
     // The first pass recovers from the interrupted swap. The second opens the result after a clean shutdown.
     for clean in [false, true] {
-        let dir = LogDir::open(&data, LogDirOptions::new(Arc::new(StdBackend::new()))).unwrap();
+        let dir = LogDir::open_replica(&data, LogDirOptions::new(Arc::new(StdBackend::new()))).unwrap();
         assert_eq!(dir.was_clean(), clean);
         assert!(dir.damaged_checkpoints().is_empty());
         assert_eq!((dir.topics().unwrap().len(), dir.partitions().unwrap().len()), (4, 5));
@@ -103,7 +103,7 @@ fn each_partition_opens_on_its_own() {
     for topic in &TOPICS {
         for partition in 0..topic.partitions {
             let path = root.path().join(format!("data/{}-{partition}", topic.name));
-            let log = Log::open(&path, OpenOptions::new(Arc::new(StdBackend::new()))).unwrap();
+            let log = Log::open_replica(&path, OpenOptions::new(Arc::new(StdBackend::new()))).unwrap();
             assert_records(&log, topic);
             log.close().unwrap();
         }

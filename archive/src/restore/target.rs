@@ -248,7 +248,7 @@ impl Target {
         }
         self.lock = None;
         let recover = || {
-            let dir = LogDir::open(&self.dir, LogDirOptions::new(self.backend.clone()))?;
+            let dir = LogDir::open_replica(&self.dir, LogDirOptions::new(self.backend.clone()))?;
             let mut failed =
                 dir.load_all(LoadOptions::default())?.failed.into_iter().chain(dir.shutdown()?.failed);
             failed.next().map_or(Ok(()), |(_, error)| Err(error))

@@ -280,9 +280,11 @@ fn retention_outside_the_store_keeps_an_offloaded_partition() {
     offloaded(&fixture).0.close().unwrap();
     let options = kseg_log::OpenOptions::new(kseg_io_backends::open("std").unwrap());
     let config = kseg_log::LogConfig { retention_bytes: 0, ..Default::default() };
-    let log =
-        kseg_log::Log::open(&fixture.path("data/events-0"), kseg_log::OpenOptions { config, ..options })
-            .unwrap();
+    let log = kseg_log::Log::open_replica(
+        &fixture.path("data/events-0"),
+        kseg_log::OpenOptions { config, ..options },
+    )
+    .unwrap();
     log.advance_high_watermark(log.log_end_offset());
     assert_eq!(log.delete_old_segments().unwrap().deleted, 0);
 }

@@ -41,7 +41,7 @@ pub(crate) fn batch(number: i64) -> BytesMut {
 
 /// Returns a log with `batches` batches.
 pub(crate) fn log(batches: i64) -> Log {
-    let log = Log::open(Path::new(DIR), OpenOptions::new(backend())).expect("a log");
+    let log = Log::open_replica(Path::new(DIR), OpenOptions::new(backend())).expect("a log");
     for number in 0..batches {
         log.append_as_leader(batch(number), LeaderEpoch::new(0), Origin::Client).expect("an append");
     }

@@ -21,7 +21,7 @@ fn memory() -> Arc<dyn Backend> {
 fn open(disk: &Arc<dyn Backend>) -> Log {
     let pairs = [("cleanup.policy", "compact"), ("delete.retention.ms", "0"), ("segment.bytes", "1048576")];
     let config = LogConfig::from_pairs(pairs).unwrap();
-    Log::open(Path::new(DIR), OpenOptions { config, ..OpenOptions::new(disk.clone()) }).unwrap()
+    Log::open_replica(Path::new(DIR), OpenOptions { config, ..OpenOptions::new(disk.clone()) }).unwrap()
 }
 
 fn commit(log: &Log, batch: BytesMut, origin: Origin) {

@@ -151,8 +151,8 @@ fn power_loss_at_any_call(parallel: bool) {
                 recovery_point: end,
                 ..OpenOptions::new(found.clone())
             };
-            let log =
-                Log::open(std::path::Path::new(DIR), open).unwrap_or_else(|e| panic!("{n} {loss:?}: {e}"));
+            let log = Log::open_replica(std::path::Path::new(DIR), open)
+                .unwrap_or_else(|e| panic!("{n} {loss:?}: {e}"));
             assert_eq!(log.log_end_offset(), end, "{n} {loss:?}");
             drop(log);
             let fixture = Fixture::on(found, &[("segment.index.bytes", "240")]);

@@ -65,7 +65,7 @@ impl Fixture {
             scheduler: scheduler.clone(),
             ..OpenOptions::new(backend.clone())
         };
-        let log = Arc::new(Log::open(Path::new(DIR), open).unwrap());
+        let log = Arc::new(Log::open_replica(Path::new(DIR), open).unwrap());
         let producers = RefCell::default();
         Fixture { backend, clock, scheduler, log, options: options(10_000), producers }
     }
@@ -102,7 +102,7 @@ impl Fixture {
             scheduler: self.scheduler.clone(),
             ..OpenOptions::new(self.backend.clone())
         };
-        let log = Arc::new(Log::open(Path::new(DIR), open).unwrap());
+        let log = Arc::new(Log::open_replica(Path::new(DIR), open).unwrap());
         log.update_high_watermark(log.log_end_offset());
         Fixture { log, ..self }
     }

@@ -65,7 +65,8 @@ impl Pool {
             scheduler: self.scheduler.clone(),
             ..OpenOptions::new(self.backend.clone())
         };
-        let log = Arc::new(Log::open(&PathBuf::from(format!("{dir}/t-{partition}")), options).unwrap());
+        let log =
+            Arc::new(Log::open_replica(&PathBuf::from(format!("{dir}/t-{partition}")), options).unwrap());
         self.manager.add(Path::new(dir), log.clone()).unwrap();
         log
     }
@@ -791,7 +792,7 @@ fn directory_operations_update_the_manager() {
         ..LogDirOptions::new(pool.backend.clone())
     };
     let dirs = [PathBuf::from("/d0"), PathBuf::from("/d1")];
-    let logs = LogManager::open(&dirs, &options).unwrap();
+    let logs = LogManager::open_replica(&dirs, &options).unwrap();
     let compaction: Arc<dyn Compaction> = pool.manager.clone();
     logs.set_compaction(Some(&compaction));
     let source: &LogDir = logs.live().next().unwrap();
@@ -856,7 +857,7 @@ fn open_dir(pool: &Pool) -> LogDir {
         scheduler: pool.scheduler.clone(),
         ..LogDirOptions::new(pool.backend.clone())
     };
-    LogDir::open(Path::new("/d0"), options).unwrap()
+    LogDir::open_replica(Path::new("/d0"), options).unwrap()
 }
 
 #[test]
@@ -924,7 +925,7 @@ fn yielded(write_ms: i64, limit: Option<f64>) -> u64 {
         scheduler,
         ..OpenOptions::new(backend)
     };
-    let log = Arc::new(Log::open(Path::new("/d0/t-0"), open).unwrap());
+    let log = Arc::new(Log::open_replica(Path::new("/d0/t-0"), open).unwrap());
     manager.add(Path::new("/d0"), log.clone()).unwrap();
     fill(&log, 60);
     let mut cleaner = Cleaner::new(options.cleaner).unwrap();
@@ -960,7 +961,7 @@ fn sealed_segments_are_flushed_before_they_are_compacted() {
         scheduler: Arc::new(Stalled),
         ..OpenOptions::new(pool.backend.clone())
     };
-    let log = Arc::new(Log::open(Path::new("/d0/t-0"), options).unwrap());
+    let log = Arc::new(Log::open_replica(Path::new("/d0/t-0"), options).unwrap());
     pool.manager.add(Path::new("/d0"), log.clone()).unwrap();
     let bytes = batch(BatchOptions::default(), &[NOW], &[kv("k", "v")]);
     log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client).unwrap();

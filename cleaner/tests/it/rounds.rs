@@ -709,7 +709,8 @@ fn a_round_does_not_affect_another_log() {
     let fixture = Fixture::new(&[]);
     fixture.keys([1, 1]);
     let other = Path::new("/data/u-0");
-    let log = kseg_log::Log::open(other, kseg_log::OpenOptions::new(Arc::clone(&fixture.backend))).unwrap();
+    let log =
+        kseg_log::Log::open_replica(other, kseg_log::OpenOptions::new(Arc::clone(&fixture.backend))).unwrap();
     fixture.clean();
     assert_eq!((fixture.offsets(), log.log_end_offset()), (vec![1], Offset::ZERO));
 }

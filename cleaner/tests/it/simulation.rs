@@ -118,13 +118,15 @@ impl Life {
 
         if !has_dir {
             let log = Arc::new(
-                Log::open(&root.join("t-0"), OpenOptions { config, ..OpenOptions::new(backend) }).unwrap(),
+                Log::open_replica(&root.join("t-0"), OpenOptions { config, ..OpenOptions::new(backend) })
+                    .unwrap(),
             );
             manager.add(root, log.clone()).unwrap();
             return Life { log, dir: None, manager };
         }
 
-        let dir = LogDir::open(root, LogDirOptions { config, ..LogDirOptions::new(backend) }).unwrap();
+        let dir =
+            LogDir::open_replica(root, LogDirOptions { config, ..LogDirOptions::new(backend) }).unwrap();
         dir.set_compaction(Some(manager.clone()));
         let log = dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap();
         Life { log, dir: Some(dir), manager }

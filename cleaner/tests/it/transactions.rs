@@ -555,7 +555,7 @@ fn a_compacted_marker_does_not_hold_back_the_stable_offset() {
     let config = (*fixture.log.config()).clone();
     let clock = fixture.clock.clone();
     let options = OpenOptions { config, clock, ..OpenOptions::new(fixture.backend.clone()) };
-    let log = Log::open(fixture.log.dir(), options).unwrap();
+    let log = Log::open_replica(fixture.log.dir(), options).unwrap();
 
     assert_eq!((log.last_stable_offset().get(), log.high_watermark().get()), (start, marker));
 }

@@ -44,7 +44,8 @@ fn seeds() -> Range<u64> {
 /// Runs the workload over several leader epochs and returns the log end offset.
 fn write_partition(folder: &Path) -> Result<i64, Box<dyn std::error::Error>> {
     let config = LogConfig::from_pairs(CONFIG)?;
-    let log = Log::open(folder, OpenOptions { config, ..OpenOptions::new(Arc::new(StdBackend::new())) })?;
+    let log =
+        Log::open_replica(folder, OpenOptions { config, ..OpenOptions::new(Arc::new(StdBackend::new())) })?;
     let mut sequences = [0; 3];
     for (n, step) in (0..).zip(generator::workload()) {
         let (Step::Send(producer, _) | Step::End(producer, _)) = step;

@@ -32,7 +32,7 @@ fn options() -> LogDirOptions {
 /// Opens `live` with two partitions. Offsets 0 to 9 are synced, with a roll at 5. Offsets 10 to 14 have one frame each.
 fn running() -> (Fixture, LogDir) {
     let f = Fixture::new();
-    let dir = LogDir::open(&f.path("live"), options()).unwrap();
+    let dir = LogDir::open_replica(&f.path("live"), options()).unwrap();
     dir.enable_journal(8 << 20);
     dir.create_topic("t", 2, [("retention.ms", "-1")]).unwrap();
     let logs = [0, 1].map(|n| dir.get_or_create(&TopicPartition::new("t", n), None).unwrap());
@@ -232,10 +232,11 @@ fn a_manager_replays_and_a_standalone_log_refuses() {
     fs::create_dir(f.path("links")).unwrap();
     std::os::unix::fs::symlink(f.path("d/t-0"), f.path("links/t-0")).unwrap();
     for path in ["d/t-0", "links/t-0"] {
-        let error = Log::open(&f.path(path), OpenOptions::new(Arc::new(StdBackend::new()))).unwrap_err();
+        let error =
+            Log::open_replica(&f.path(path), OpenOptions::new(Arc::new(StdBackend::new()))).unwrap_err();
         assert_has(&error.to_string(), "kseg repair --write");
     }
-    drop(LogManager::open(&[f.path("d"), f.path("empty")], &options()).unwrap());
+    drop(LogManager::open_replica(&[f.path("d"), f.path("empty")], &options()).unwrap());
     assert_repaired(&f, 0..15);
 }
 
@@ -264,7 +265,7 @@ fn repair_replays_the_rest_of_a_damaged_journal_and_keeps_it() {
     for command in ["cat d/t-1", "append d/t-1", "clean run d --write"] {
         assert_has(&f.run(command, "", 1).err, "the journal is damaged");
     }
-    let manager = LogManager::open(&[f.path("d"), f.path("empty")], &options()).unwrap();
+    let manager = LogManager::open_replica(&[f.path("d"), f.path("empty")], &options()).unwrap();
     assert_eq!(manager.live().count(), 1);
     drop(manager);
     assert_has(&f.run("repair d", "", 1).out, "the journal is damaged at position 16384");

@@ -31,7 +31,7 @@ const CONFIG: [(&str, &str); 4] = [
 
 /// Opens a directory for any number of groups. Their concurrent flushes share one sync.
 pub fn open_dir(path: &Path, backend: Arc<dyn Backend>) -> kseg_log::Result<Arc<LogDir>> {
-    let dir = LogDir::open(path, LogDirOptions::new(backend))?;
+    let dir = LogDir::open_replica(path, LogDirOptions::new(backend))?;
     // By default, recovery truncates a log at a damaged batch, even if it was acknowledged.
     dir.protect_durable_records();
     dir.enable_journal(64 << 20);

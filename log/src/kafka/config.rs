@@ -121,7 +121,7 @@ pub struct LogConfig {
     /// Whether a broker moves the topic's segments to remote storage. Default: false.
     ///
     /// kseg cannot upload segments, so [`validate`](Self::validate) rejects `true` for a new setting.
-    /// [`ConfigResolver`] sets it for a broker's tiered topic, and [`Log::open`](crate::Log::open) accepts it. Such a log
+    /// [`ConfigResolver`] sets it for a broker's tiered topic, and [`Log::open_replica`](crate::Log::open_replica) accepts it. Such a log
     /// has no retention or compaction, and refuses to change its log start or earlier leader epochs.
     pub remote_storage_enable: bool,
     /// The local retention time with tiered storage or a store's archive. Default: -2 (use `retention_ms`).

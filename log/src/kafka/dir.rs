@@ -116,7 +116,7 @@ const MARKER_SIZE_MAX: u64 = 64 * 1024;
 /// fn main() -> Result<(), Box<dyn std::error::Error>> {
 ///     let backend = kseg_io_backends::open("memory")?;
 ///     backend.names().create_dir_all(Path::new("/data"))?;
-///     let dir = LogDir::open(Path::new("/data"), LogDirOptions::new(backend))?;
+///     let dir = LogDir::open_replica(Path::new("/data"), LogDirOptions::new(backend))?;
 ///     dir.load_all(LoadOptions::default())?; // opens and recovers logs in parallel
 ///     dir.start_background(&BrokerConfig::default()); // retention, flushes, checkpoints, on a thread
 ///

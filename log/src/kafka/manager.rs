@@ -89,7 +89,7 @@ impl LogManager {
     /// - [`Error::Topics`] if a topics file is malformed, or two directories disagree on a topic id.
     ///
     /// If no directory can be opened, returns the first error.
-    pub fn open(paths: &[PathBuf], options: &LogDirOptions) -> Result<LogManager> {
+    pub fn open_replica(paths: &[PathBuf], options: &LogDirOptions) -> Result<LogManager> {
         LogManager::open_with(paths, options, &ConfigSources::default())
     }
 

@@ -110,7 +110,7 @@ use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock, Thr
 ///
 /// | To | Call |
 /// |---|---|
-/// | Open one replica of a partition | [`open`](Log::open), or [`open_with_checkpoints`](Log::open_with_checkpoints) if you store its offsets |
+/// | Open one replica of a partition | [`open`](Log::open_replica), or [`open_with_checkpoints`](Log::open_with_checkpoints) if you store its offsets |
 /// | Read next to another writer | [`open_read_only`](Log::open_read_only) |
 /// | Serve raw batches | [`read`](Log::read) |
 /// | Append a batch from a Kafka producer | [`append_from_client`](Log::append_from_client) |

@@ -16,11 +16,11 @@ fn memory() -> Arc<dyn Backend> {
 }
 
 fn open(disk: &Arc<dyn Backend>) -> Arc<Log> {
-    Arc::new(Log::open(Path::new(DIR), OpenOptions::new(disk.clone())).unwrap())
+    Arc::new(Log::open_replica(Path::new(DIR), OpenOptions::new(disk.clone())).unwrap())
 }
 
 fn open_in_dir(disk: &Arc<dyn Backend>) -> (LogDir, Arc<Log>) {
-    let dir = LogDir::open(Path::new("/data"), LogDirOptions::new(disk.clone())).unwrap();
+    let dir = LogDir::open_replica(Path::new("/data"), LogDirOptions::new(disk.clone())).unwrap();
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap();
     (dir, log)
 }
@@ -88,7 +88,7 @@ fn an_unreadable_segment_without_padding_is_an_error() {
     let faulty = Arc::new(Faulty::new(disk.clone()));
     faulty.inject(Fault::on(Call::Open).under(&path).always().error(EIO));
 
-    let error = Log::open(dir, OpenOptions::new(faulty.clone())).unwrap_err();
+    let error = Log::open_replica(dir, OpenOptions::new(faulty.clone())).unwrap_err();
     assert!(matches!(error, Error::Io(cause) if cause.path() == path));
     assert!(Log::open_read_only(dir, faulty).is_err());
     assert_eq!(offsets(&open(&disk)), [0, 1, 2]);

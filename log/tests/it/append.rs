@@ -225,7 +225,7 @@ fn observer_is_notified_of_each_new_high_watermark() {
     let taken = || std::mem::take(&mut *seen.lock().expect("a list"));
     let bench = Bench::new(&[]);
     let options = OpenOptions { observer: Some(observer()), ..bench.options() };
-    let log = Log::open(std::path::Path::new(DIR), options).expect("a log");
+    let log = Log::open_replica(std::path::Path::new(DIR), options).expect("a log");
     for _ in 0..6 {
         lead(&log, 1, 1, 100);
     }

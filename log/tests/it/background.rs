@@ -90,7 +90,7 @@ fn an_idle_log_removes_flushes_and_expires() {
         producer_expiration_check_ms: 5,
         ..OpenOptions::new(backend.clone())
     };
-    let log = Log::open(Path::new("/t-0"), options).unwrap();
+    let log = Log::open_replica(Path::new("/t-0"), options).unwrap();
 
     delete_segment(&log, 100);
     until(|| deleted_files(&*backend, "/t-0") == 0);
@@ -226,7 +226,7 @@ fn an_awaited_flush_does_not_queue_behind_deferred_work() {
     let armed = is_armed.clone();
     let (stall, backend) =
         Stall::on(move |call, path| armed.load(SeqCst) && call == Call::Replace && path.contains("/t-"));
-    let dir = LogDir::open(Path::new("/data"), LogDirOptions::new(backend)).unwrap();
+    let dir = LogDir::open_replica(Path::new("/data"), LogDirOptions::new(backend)).unwrap();
     let open = |topic, index| dir.get_or_create(&TopicPartition::new(topic, index), None).unwrap();
     let (own, logs) = (open("own", 0), Vec::from_iter((0..100).map(|index| open("t", index))));
     for log in logs.iter().chain([&own]) {
@@ -309,7 +309,7 @@ fn low_space_ends_the_delay_and_regions_stay_readable() {
 fn a_log_gets_the_space_of_other_logs_and_of_deleted_partitions() {
     let disk = Arc::new(PowerLoss::new());
     let bench = Bench::on(disk.clone(), &[]);
-    let dir = LogDir::open(Path::new("/dir"), options(&bench)).unwrap();
+    let dir = LogDir::open_replica(Path::new("/dir"), options(&bench)).unwrap();
     let [writer, idle, gone] = [0, 1, 2].map(|index| dir.get_or_create(&p(index), None).unwrap());
     delete_segment(&idle, 500_000);
     delete_segment(&gone, 500_000);

@@ -47,7 +47,7 @@ fn abandoned_log_rejects_all_calls() {
 #[test]
 fn an_abandoned_log_leaves_its_directory_without_a_marker() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(std::path::Path::new("/data"), LogDirOptions::new(bench.backend.clone()));
+    let dir = LogDir::open_replica(std::path::Path::new("/data"), LogDirOptions::new(bench.backend.clone()));
     let dir = dir.expect("open");
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
     lead(&log, 2, 1, 100);
@@ -61,7 +61,7 @@ fn an_abandoned_log_leaves_its_directory_without_a_marker() {
 fn failed_index_close_skips_the_marker_but_closes_the_rest() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[("internal.segment.bytes", "1000")]);
-    let dir = LogDir::open(
+    let dir = LogDir::open_replica(
         std::path::Path::new("/data"),
         LogDirOptions { config: bench.config.clone(), ..LogDirOptions::new(bench.backend.clone()) },
     );
@@ -77,7 +77,7 @@ fn failed_index_close_skips_the_marker_but_closes_the_rest() {
     assert!(report.failed[0].1.to_string().contains(".index"), "{}", report.failed[0].1);
     // The other files are closed: the time index is trimmed to its entries.
     assert!(bench.size_of(&name(10, "timeindex")).is_some_and(|len| len < 1000));
-    let dir = LogDir::open(std::path::Path::new("/data"), LogDirOptions::new(bench.backend.clone()));
+    let dir = LogDir::open_replica(std::path::Path::new("/data"), LogDirOptions::new(bench.backend.clone()));
     assert!(!dir.expect("the lock is free").was_clean());
 }
 
@@ -85,7 +85,8 @@ fn failed_index_close_skips_the_marker_but_closes_the_rest() {
 fn shutdown_releases_the_lock_after_a_failed_flush() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
-    let open = || LogDir::open(std::path::Path::new("/data"), LogDirOptions::new(bench.backend.clone()));
+    let open =
+        || LogDir::open_replica(std::path::Path::new("/data"), LogDirOptions::new(bench.backend.clone()));
     let dir = open().expect("open");
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
     lead(&log, 2, 1, 100);
@@ -127,7 +128,7 @@ fn closed_log_does_not_touch_its_successors_files() {
         let bench = Bench::new(&[("internal.segment.bytes", "400")]);
         let queue = Arc::new(Queue::default());
         let with = |scheduler: Arc<dyn Scheduler>| LogDirOptions { scheduler, ..options(&bench) };
-        let dir = LogDir::open(Path::new("/data"), with(queue.clone())).expect("open");
+        let dir = LogDir::open_replica(Path::new("/data"), with(queue.clone())).expect("open");
         let partition = TopicPartition::new("t", 0);
         let old = dir.get_or_create(&partition, None).expect("a log");
         for epoch in 0..4 {
@@ -149,7 +150,8 @@ fn closed_log_does_not_touch_its_successors_files() {
             (dir, new)
         } else {
             dir.shutdown().expect("stopped");
-            let dir = LogDir::open(Path::new("/data"), with(Arc::new(Queue::default()))).expect("open");
+            let dir =
+                LogDir::open_replica(Path::new("/data"), with(Arc::new(Queue::default()))).expect("open");
             let new = next(&dir, &partition);
             (dir, new)
         };
@@ -171,13 +173,13 @@ fn closed_log_does_not_touch_its_successors_files() {
 fn shared_directory_rejects_calls_after_shutdown() {
     let bench = Bench::new(&[]);
     let path = Path::new("/data");
-    let dir = Arc::new(LogDir::open(path, LogDirOptions::new(bench.backend.clone())).expect("open"));
+    let dir = Arc::new(LogDir::open_replica(path, LogDirOptions::new(bench.backend.clone())).expect("open"));
     let at = TopicPartition::new("t", 0);
     let log = dir.get_or_create(&at, None).expect("a log");
     lead(&log, 2, 1, 100);
     assert!(dir.shutdown().expect("stopped").clean);
     // The remaining handle and log do not hold the lock.
-    let next = LogDir::open(path, LogDirOptions::new(bench.backend.clone())).expect("open");
+    let next = LogDir::open_replica(path, LogDirOptions::new(bench.backend.clone())).expect("open");
     assert!(next.was_clean());
     let again = dir.shutdown().expect("a second shutdown does nothing");
     assert_eq!((again.clean, again.failed.len()), (true, 0));
@@ -238,7 +240,7 @@ fn shutdown_closes_logs_in_parallel_before_the_marker() {
     });
     let bench = Bench::on(Arc::new(backend), &[]);
     let options = LogDirOptions { shutdown_threads: 2, ..LogDirOptions::new(bench.backend.clone()) };
-    let dir = LogDir::open(Path::new("/data"), options).expect("open");
+    let dir = LogDir::open_replica(Path::new("/data"), options).expect("open");
     for n in 0..5 {
         let log = dir.get_or_create(&TopicPartition::new("t", n), None).expect("a log");
         lead(&log, 2, 1, 100);
@@ -268,7 +270,7 @@ fn shutdown_waits_for_a_log_being_opened() {
     });
     let bench = Bench::on(Arc::new(backend), &[]);
     let path = Path::new("/data");
-    let dir = LogDir::open(path, LogDirOptions::new(bench.backend.clone())).expect("open");
+    let dir = LogDir::open_replica(path, LogDirOptions::new(bench.backend.clone())).expect("open");
     thread::scope(|threads| {
         let opener = threads.spawn(|| dir.get_or_create(&TopicPartition::new("t", 0), None));
         begun.wait();
@@ -299,7 +301,7 @@ fn shared_manager_can_be_shut_down() {
     let bench = Bench::new(&[]);
     let paths = [Path::new("/a").to_path_buf(), Path::new("/b").to_path_buf()];
     let options = LogDirOptions::new(bench.backend.clone());
-    let dirs = Arc::new(LogManager::open(&paths, &options).expect("open"));
+    let dirs = Arc::new(LogManager::open_replica(&paths, &options).expect("open"));
     dirs.create_topic("t", 3, []).expect("a topic");
     for _ in 0..2 {
         let reports = dirs.shutdown();
@@ -308,7 +310,7 @@ fn shared_manager_can_be_shut_down() {
     }
     let refused = dirs.get_or_create(&TopicPartition::new("t", 0));
     assert!(matches!(refused, Err(Error::ShutDown { .. })), "{refused:?}");
-    assert!(LogManager::open(&paths, &options).is_ok());
+    assert!(LogManager::open_replica(&paths, &options).is_ok());
 }
 
 /// Returns an in-memory backend that blocks the first `call` on `name` under `dir` between two barriers.
@@ -353,7 +355,8 @@ fn shutdown_waits_for_topic_creation() {
     const TOPICS: &str = "kseg-topics.json";
     let (backend, begun, resume) = held("/data", Call::Replace, TOPICS);
     let bench = Bench::on(backend, &[]);
-    let dir = LogDir::open(Path::new("/data"), LogDirOptions::new(bench.backend.clone())).expect("open");
+    let dir =
+        LogDir::open_replica(Path::new("/data"), LogDirOptions::new(bench.backend.clone())).expect("open");
     let (made, stopped) =
         during_shutdown((&begun, &resume), &[&dir], || dir.create_topic("t", 2, []), || dir.shutdown());
     made.expect("made");
@@ -365,13 +368,13 @@ fn shutdown_waits_for_topic_creation() {
     let bench = Bench::on(backend, &[]);
     let paths = [Path::new("/a").to_path_buf(), Path::new("/b").to_path_buf()];
     let options = LogDirOptions::new(bench.backend.clone());
-    let manager = LogManager::open(&paths, &options).expect("open");
+    let manager = LogManager::open_replica(&paths, &options).expect("open");
     let dirs: Vec<&LogDir> = manager.live().collect();
     let make = || manager.create_topic("t", 3, []);
     let (made, stopped) = during_shutdown((&begun, &resume), &dirs, make, || manager.shutdown());
     made.expect("made");
     assert!(stopped.into_iter().all(|(_, report)| report.expect("stopped").clean));
-    let again = LogManager::open(&paths, &options).expect("open");
+    let again = LogManager::open_replica(&paths, &options).expect("open");
     let topics: Vec<_> = again.live().map(|dir| dir.topics().expect("topics")).collect();
     assert!(topics[0] == topics[1] && topics[0]["t"].partitions == 3, "{topics:?}");
     assert_eq!(again.partitions().expect("partitions").len(), 3);
@@ -382,7 +385,8 @@ fn shutdown_waits_for_a_running_truncation() {
     let (backend, begun, resume) = held("/data/t-0", Call::SetLen, "00000000000000000000.log");
     let bench = Bench::on(backend, &[]);
     let at = TopicPartition::new("t", 0);
-    let dir = LogDir::open(Path::new("/data"), LogDirOptions::new(bench.backend.clone())).expect("open");
+    let dir =
+        LogDir::open_replica(Path::new("/data"), LogDirOptions::new(bench.backend.clone())).expect("open");
     let log = dir.get_or_create(&at, None).expect("a log");
     lead(&log, 2, 1, 100);
     lead(&log, 2, 1, 100);
@@ -396,7 +400,8 @@ fn shutdown_waits_for_a_running_load() {
     for threads in [1, 3] {
         let (backend, begun, resume) = held("/data/t-0", Call::Open, "00000000000000000000.log");
         let bench = Bench::on(backend, &[]);
-        let dir = LogDir::open(Path::new("/data"), LogDirOptions::new(bench.backend.clone())).expect("open");
+        let dir = LogDir::open_replica(Path::new("/data"), LogDirOptions::new(bench.backend.clone()))
+            .expect("open");
         dir.create_topic("t", 7, []).expect("a topic");
         let options = LoadOptions { threads, ..LoadOptions::default() };
         let (loaded, stopped) =
@@ -413,7 +418,7 @@ fn a_renamed_log_rolls_and_closes_in_its_own_folder() {
     let root = tempfile::tempdir().expect("a directory");
     let open = |name| {
         let options = kseg_log::OpenOptions::new(real_files::backend());
-        Log::open(&root.path().join(name), options).expect("opened")
+        Log::open_replica(&root.path().join(name), options).expect("opened")
     };
     let log = open("t-0");
     lead(&log, 2, 1, 100);

@@ -164,7 +164,7 @@ fn deleting_a_partition_during_a_flush_is_not_an_error() {
                 held_sync(backend, "the deletion waits for the flush");
             let scheduler = ThreadScheduler::start().expect("a thread");
             let options = LogDirOptions { scheduler, ..LogDirOptions::new(Arc::new(watched)) };
-            let data = LogDir::open(&dir.join("data"), options).expect(spec);
+            let data = LogDir::open_replica(&dir.join("data"), options).expect(spec);
             let (going, staying) = (TopicPartition::new("t", 0), TopicPartition::new("t", 1));
             let log = data.get_or_create(&going, None).expect(spec);
             lead(&log, 1, 1, 100);
@@ -233,7 +233,7 @@ fn racing_readers_open_a_sealed_index_at_most_once() {
             let partition = TopicPartition::new("t", 0);
             for round in 0..size(3, 9) {
                 let above = dir.join(round.to_string());
-                let data = LogDir::open(&above, options()).expect(spec);
+                let data = LogDir::open_replica(&above, options()).expect(spec);
                 let log = data.get_or_create(&partition, None).expect(spec);
                 for n in 0..20 {
                     if n == 10 {
@@ -243,7 +243,7 @@ fn racing_readers_open_a_sealed_index_at_most_once() {
                 }
                 drop(log);
                 assert!(data.shutdown().expect(spec).clean, "{spec}");
-                let data = LogDir::open(&above, options()).expect(spec);
+                let data = LogDir::open_replica(&above, options()).expect(spec);
                 let log = data.get(&partition).expect(spec).expect("there");
                 log.update_high_watermark(log.log_end_offset());
                 opens.forget();
@@ -339,7 +339,7 @@ fn concurrent_operations_do_not_deadlock() {
             let (path, spec) = (dir.join("data"), spec.to_owned());
             let (done, ended) = mpsc::channel();
             let stress = thread::spawn(move || {
-                let data = LogDir::open(&path, options).expect(&spec);
+                let data = LogDir::open_replica(&path, options).expect(&spec);
                 let log = data.get_or_create(&TopicPartition::new("t", 0), None).expect(&spec);
                 let until = Instant::now() + within;
                 let tally = [const { AtomicU64::new(0) }; 8];

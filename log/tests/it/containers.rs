@@ -13,7 +13,7 @@ use crate::sweep::{simulated_disk, sweep_copies};
 
 fn open(disk: Arc<dyn Backend>) -> kseg_log::Result<LogDir> {
     let bench = Bench::on(as_image(disk), &[("file.delete.delay.ms", "0")]);
-    LogDir::open(Path::new("/data"), options(&bench))
+    LogDir::open_replica(Path::new("/data"), options(&bench))
 }
 
 /// Returns a closed directory with a partition of three segments in `folder`.

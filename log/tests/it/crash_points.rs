@@ -40,7 +40,7 @@ fn bench(disk: Arc<dyn Backend>) -> Bench {
 }
 
 fn open(bench: &Bench) -> Result<(LogDir, Arc<Log>)> {
-    let dir = LogDir::open(
+    let dir = LogDir::open_replica(
         Path::new(DATA),
         LogDirOptions {
             config: bench.config.clone(),

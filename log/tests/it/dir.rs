@@ -15,7 +15,7 @@ const DATA: &str = "/data";
 #[test]
 fn clean_shutdown_writes_checkpoints_and_a_marker() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
     lead(&log, 3, 1, 200);
     log.update_high_watermark(Offset::new(2));
@@ -26,7 +26,7 @@ fn clean_shutdown_writes_checkpoints_and_a_marker() {
         assert!(files.iter().any(|f| f == name), "{files:?}");
     }
     assert!(!files.iter().any(|f| f == ".lock"));
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     assert!(dir.was_clean() && !list_dir(&bench, DATA).iter().any(|f| f == ".kafka_cleanshutdown"));
     let log = dir.get(&TopicPartition::new("t", 0)).expect("open").expect("a log");
     assert_eq!((offsets(&log), log.recovery_point().get()), ((0, 2, 3), 3));
@@ -35,12 +35,12 @@ fn clean_shutdown_writes_checkpoints_and_a_marker() {
 #[test]
 fn crash_is_detected_and_recovered() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
     lead(&log, 3, 1, 200);
     log.abandon();
     drop(dir);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     assert!(!dir.was_clean());
     let log = dir.get(&TopicPartition::new("t", 0)).expect("open").expect("a log");
     assert_eq!((log.log_end_offset().get(), log.load_report().recovered.len()), (3, 1));
@@ -50,15 +50,15 @@ fn crash_is_detected_and_recovered() {
 #[test]
 fn unrecovered_log_prevents_the_clean_shutdown_marker() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     for partition in [0, 1] {
         lead(&dir.get_or_create(&TopicPartition::new("t", partition), None).expect("a log"), 1, 1, 100);
     }
     drop(dir);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     dir.get(&TopicPartition::new("t", 0)).expect("open").expect("a log");
     assert!(!dir.shutdown().expect("stopped").clean);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     assert!(!dir.was_clean());
     for partition in dir.partitions().expect("list") {
         dir.get(&partition).expect("open").expect("a log");
@@ -69,17 +69,17 @@ fn unrecovered_log_prevents_the_clean_shutdown_marker() {
 #[test]
 fn directory_cannot_be_opened_twice() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
-    let refused = LogDir::open(Path::new(DATA), options(&bench)).expect_err("locked");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
+    let refused = LogDir::open_replica(Path::new(DATA), options(&bench)).expect_err("locked");
     assert!(refused.to_string().contains(".lock"), "{refused}");
     drop(dir);
-    LogDir::open(Path::new(DATA), options(&bench)).expect("free again");
+    LogDir::open_replica(Path::new(DATA), options(&bench)).expect("free again");
 }
 
 #[test]
 fn the_log_start_is_checkpointed_while_it_is_not_a_segments_base() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     let partition = TopicPartition::new("t", 0);
     let log = dir.get_or_create(&partition, None).expect("a log");
     lead(&log, 10, 1, 200);
@@ -87,7 +87,7 @@ fn the_log_start_is_checkpointed_while_it_is_not_a_segments_base() {
     log.update_high_watermark(Offset::new(20));
     log.increment_log_start_offset(Offset::new(5)).expect("moved");
     assert!(dir.shutdown().expect("stopped").clean);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     let log = dir.get(&partition).expect("open").expect("a log");
     assert_eq!(offsets(&log), (5, 20, 20));
     log.increment_log_start_offset(Offset::new(20)).expect("moved");
@@ -102,7 +102,7 @@ fn the_log_start_is_checkpointed_while_it_is_not_a_segments_base() {
 #[test]
 fn names_that_kafka_refuses_are_refused() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     for topic in ["", ".", "..", "a/b", "a b", "ü", &"x".repeat(250)] {
         let refused = dir.get_or_create(&TopicPartition::new(topic, 0), None).expect_err("an illegal name");
         assert_eq!(refused.kafka_name(), "InvalidTopicException", "{topic}: {refused}");
@@ -113,14 +113,14 @@ fn names_that_kafka_refuses_are_refused() {
 #[test]
 fn malformed_checkpoint_is_reported_and_backed_up() {
     let bench = Bench::new(&[]);
-    LogDir::open(Path::new(DATA), options(&bench)).expect("open").shutdown().expect("stopped");
+    LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open").shutdown().expect("stopped");
     let damage = b"0\n1\nt 0 5 6\n";
     let checkpoints =
         ["log-start-offset-checkpoint", "recovery-point-offset-checkpoint", "replication-offset-checkpoint"];
     for name in checkpoints {
         bench.backend.names().write(&Path::new(DATA).join(name), damage, true).expect("written");
     }
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     let messages: Vec<_> = dir.damaged_checkpoints().iter().map(ToString::to_string).collect();
     for name in checkpoints {
         assert!(
@@ -135,7 +135,7 @@ fn malformed_checkpoint_is_reported_and_backed_up() {
         assert_eq!(read(name).as_deref(), Some(&b"0\n0\n"[..]));
         assert_eq!(read(&format!("{name}.damaged")).as_deref(), Some(&damage[..]));
     }
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     assert!(dir.damaged_checkpoints().is_empty() && dir.unknown().is_empty(), "{:?}", dir.unknown());
 }
 
@@ -145,9 +145,9 @@ fn malformed_checkpoint_is_not_replaced_without_a_backup() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
     let path = Path::new(DATA).join("log-start-offset-checkpoint");
-    LogDir::open(Path::new(DATA), options(&bench)).expect("open").shutdown().expect("stopped");
+    LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open").shutdown().expect("stopped");
     bench.backend.names().write(&path, b"nonsense", true).expect("written");
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     faulty.inject(Fault::on(Call::WriteFile).role("damaged").error(28));
     assert_eq!(dir.checkpoint().expect_err("no room").kafka_name(), "IOException");
     assert_eq!(bench.backend.names().read(&path, 100).expect("read").as_deref(), Some(&b"nonsense"[..]));
@@ -201,7 +201,8 @@ fn directory_kind_is_detected_from_its_entries() {
         if kind == DirContents::Partition {
             let entries = || bench.backend.names().list(Path::new(path)).expect("list").len();
             let before = entries();
-            let refused = LogDir::open(Path::new(path), options(&bench)).expect_err("a partition's folder");
+            let refused =
+                LogDir::open_replica(Path::new(path), options(&bench)).expect_err("a partition's folder");
             assert!(matches!(refused, Error::PartitionFolder { .. }) && refused.to_string().contains(path));
             assert_eq!(entries(), before);
         }
@@ -214,13 +215,13 @@ fn permission_error_leaves_the_directory_online() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
     let [first, second] = [0, 1].map(|n| TopicPartition::new("t", n));
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     for partition in [&first, &second] {
         lead(&dir.get_or_create(partition, None).expect("a log"), 1, 1, 100);
     }
     dir.shutdown().expect("stopped");
     for (number, serves) in [(13, true), (1, true), (30, false)] {
-        let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+        let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
         faulty.inject(Fault::on(Call::Open).under(Path::new(DATA).join("t-0")).role("log").error(number));
         dir.get(&first).expect_err("refused");
         faulty.clear();
@@ -234,7 +235,7 @@ fn permission_error_leaves_the_directory_online() {
 #[test]
 fn survey_lists_topics_despite_an_unreadable_folder() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     let made = dir.create_topic("made", 1, []).expect("a topic");
     for topic in ["bad", "id", "none"] {
         dir.get_or_create(&TopicPartition::new(topic, 1), None).expect("a log");
@@ -294,7 +295,7 @@ fn cleaner_checkpoint_follows_deletions_and_moves() {
 #[test]
 fn a_truncation_writes_the_recovery_points_at_once() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     let partition = TopicPartition::new("t", 0);
     let log = dir.get_or_create(&partition, None).expect("a log");
     for _ in 0..5 {
@@ -314,18 +315,18 @@ fn a_truncation_writes_the_recovery_points_at_once() {
 #[test]
 fn a_log_keeps_its_directory_locked_until_it_is_closed() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
     drop(dir);
-    assert!(LogDir::open(Path::new(DATA), options(&bench)).is_err());
+    assert!(LogDir::open_replica(Path::new(DATA), options(&bench)).is_err());
     log.close().expect("closed");
-    LogDir::open(Path::new(DATA), options(&bench)).expect("free again");
+    LogDir::open_replica(Path::new(DATA), options(&bench)).expect("free again");
 }
 
 #[test]
 fn partition_name_cannot_escape_the_directory() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     for partition in [TopicPartition::new("../t", 0), TopicPartition::new("a b", 0)] {
         assert!(dir.get(&partition).is_err() && dir.get_or_create(&partition, None).is_err(), "{partition}");
     }
@@ -339,7 +340,7 @@ fn partition_name_cannot_escape_the_directory() {
 #[test]
 fn checkpoints_can_be_written_concurrently() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
     std::thread::scope(|scope| {
         for _ in 0..4 {
@@ -352,10 +353,10 @@ fn checkpoints_can_be_written_concurrently() {
 fn empty_or_extended_marker_counts_as_clean_shutdown() {
     for content in [&b""[..], br#"{"version":0,"brokerEpoch":10,"more":1}"#] {
         let bench = Bench::new(&[]);
-        LogDir::open(Path::new(DATA), options(&bench)).expect("open").shutdown().expect("stopped");
+        LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open").shutdown().expect("stopped");
         let marker = Path::new(DATA).join(".kafka_cleanshutdown");
         bench.backend.names().replace(&marker, content).expect("written");
-        let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
+        let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
         assert!(dir.was_clean() && !list_dir(&bench, DATA).iter().any(|f| f == ".kafka_cleanshutdown"));
     }
 }
@@ -372,7 +373,7 @@ fn the_files_of_a_new_partition_share_one_inspection_of_their_folder() {
             fs::set_permissions(&epochs, Permissions::from_mode(0o600)).unwrap();
         }
     });
-    let dir = LogDir::open(root.path(), LogDirOptions::new(Arc::new(watched))).unwrap();
+    let dir = LogDir::open_replica(root.path(), LogDirOptions::new(Arc::new(watched))).unwrap();
     dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap();
 
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;

@@ -11,7 +11,7 @@ use kseg_log::{BrokerConfig, LoadOptions, LogDir, LogManager, TopicPartition};
 use crate::support::*;
 
 fn disk0(bench: &Bench) -> LogDir {
-    LogDir::open(Path::new("/disk0"), options(bench)).expect("a data directory")
+    LogDir::open_replica(Path::new("/disk0"), options(bench)).expect("a data directory")
 }
 
 fn faulty() -> (Arc<Faulty>, Bench) {
@@ -363,7 +363,7 @@ fn failed_open_keeps_all_clean_shutdown_markers() {
     let marked =
         || ["/disk0", "/disk1"].map(|dir| list_dir(&bench, dir).contains(&".kafka_cleanshutdown".to_owned()));
     let refused = |expected: &str| {
-        let error = LogManager::open(&paths(2), &options(&bench)).map(drop).expect_err("refused");
+        let error = LogManager::open_replica(&paths(2), &options(&bench)).map(drop).expect_err("refused");
         assert!(error.to_string().contains(expected), "{error}");
         assert_eq!(marked(), [true, true], "{error}");
     };

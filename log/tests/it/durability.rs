@@ -80,7 +80,7 @@ fn handle_syncs_rolled_segments_and_their_directory() {
         fn schedule(&self, _: &'static str, _: u64, _: kseg_log::Task) {}
     }
     let options = OpenOptions { scheduler: Arc::new(Never), ..bench.options() };
-    let log = Log::open(Path::new(DIR), options).expect("a log");
+    let log = Log::open_replica(Path::new(DIR), options).expect("a log");
     log.flush(true).expect("flushed");
     let first = append_durable(&log, 100);
     log.roll(None).expect("a roll");
@@ -105,7 +105,7 @@ fn acknowledged_append_survives_power_loss_across_rolls() {
         for await_it in [false, true] {
             let disk = Arc::new(simulated_disk());
             let options = LogDirOptions { config: small_indexes(), ..LogDirOptions::new(disk.clone()) };
-            let dir = LogDir::open(Path::new("/mnt/data"), options).expect("a directory");
+            let dir = LogDir::open_replica(Path::new("/mnt/data"), options).expect("a directory");
             let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
             lead(&log, 1, 1, 100);
             if roll == 0 {
@@ -122,7 +122,7 @@ fn acknowledged_append_survives_power_loss_across_rolls() {
                     config: small_indexes(),
                     ..LogDirOptions::new(Arc::new(disk.after(loss)))
                 };
-                let dir = LogDir::open(Path::new("/mnt/data"), options).expect("a directory");
+                let dir = LogDir::open_replica(Path::new("/mnt/data"), options).expect("a directory");
                 let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
                 assert!(log.log_end_offset().get() >= 2, "{roll} {loss:?}");
                 assert_eq!(spans(&log, 0)[..2], [(0, 0), (1, 1)], "{roll} {loss:?}");
@@ -136,21 +136,25 @@ fn acknowledged_append_survives_power_loss_in_a_new_folder() {
     for dir in ["/new/data", "/data", "data", "new/data"].map(Path::new) {
         let folder = dir.join("t-0");
         let disk = Arc::new(simulated_disk());
-        let lone =
-            Log::open(&folder, OpenOptions { config: small_indexes(), ..OpenOptions::new(disk.clone()) })
-                .expect("a log");
+        let lone = Log::open_replica(
+            &folder,
+            OpenOptions { config: small_indexes(), ..OpenOptions::new(disk.clone()) },
+        )
+        .expect("a log");
         append_durable(&lone, 100).wait().expect("durable");
         let whole = Arc::new(simulated_disk());
         let options = LogDirOptions { config: small_indexes(), ..LogDirOptions::new(whole.clone()) };
-        let in_dir = LogDir::open(dir, options).expect("a directory");
+        let in_dir = LogDir::open_replica(dir, options).expect("a directory");
         let log = in_dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
         append_durable(&log, 100).wait().expect("durable");
         for disk in [disk, whole] {
             for loss in [Loss::Everything, Loss::Names, Loss::Bytes] {
                 let found = Arc::new(disk.after(loss)) as Arc<dyn Backend>;
-                let log =
-                    Log::open(&folder, OpenOptions { config: small_indexes(), ..OpenOptions::new(found) })
-                        .expect("a log");
+                let log = Log::open_replica(
+                    &folder,
+                    OpenOptions { config: small_indexes(), ..OpenOptions::new(found) },
+                )
+                .expect("a log");
                 assert_eq!(log.log_end_offset().get(), 1, "{folder:?} {loss:?}");
             }
         }
@@ -161,7 +165,7 @@ fn acknowledged_append_survives_power_loss_in_a_new_folder() {
 fn unflushed_deleted_records_do_not_lose_later_ones() {
     let disk = Arc::new(simulated_disk());
     let open = |disk: Arc<PowerLoss>| {
-        let dir = LogDir::open(Path::new("/mnt/data"), LogDirOptions::new(disk as Arc<dyn Backend>));
+        let dir = LogDir::open_replica(Path::new("/mnt/data"), LogDirOptions::new(disk as Arc<dyn Backend>));
         let dir = dir.expect("a directory");
         let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
         (dir, log)
@@ -316,7 +320,7 @@ fn sync_overtaken_by_truncation_covers_no_new_records() {
 fn scheduler_flushes_for_awaited_handles() {
     let bench = Bench::new(&[]);
     let options = OpenOptions { scheduler: ThreadScheduler::start().expect("a thread"), ..bench.options() };
-    let log = Arc::new(Log::open(Path::new(DIR), options).expect("a log"));
+    let log = Arc::new(Log::open_replica(Path::new(DIR), options).expect("a log"));
     let answered = AtomicUsize::new(0);
     thread::scope(|scope| {
         for _ in 0..4 {
@@ -350,7 +354,7 @@ fn polling_does_not_sync_and_partitions_sync_concurrently() {
             if let Some(scheduler) = &scheduler {
                 options.scheduler = scheduler.clone();
             }
-            Log::open(Path::new(&format!("/data/t-{n}")), options).unwrap()
+            Log::open_replica(Path::new(&format!("/data/t-{n}")), options).unwrap()
         };
         let logs: Vec<_> = (0..LOGS).map(open).collect();
         let mut handles: Vec<_> =

@@ -135,7 +135,8 @@ fn unsupported_direct_io_is_reported_at_open() {
                 continue;
             }
         };
-        let error = Log::open(&tmpfs.path().join("t-0"), OpenOptions::new(backend)).expect_err("no log");
+        let error =
+            Log::open_replica(&tmpfs.path().join("t-0"), OpenOptions::new(backend)).expect_err("no log");
         for part in ["direct", "STATX_DIOALIGN", "/dev/shm", "t-0/"] {
             assert!(error.to_string().contains(part), "{spec}: {part:?} is missing in {error}");
         }
@@ -155,7 +156,7 @@ fn failed_sync_fails_all_writes_until_reopen() {
         let faulty = Arc::new(Faulty::new(backend));
         let options = || LogDirOptions::new(faulty.clone() as Arc<dyn Backend>);
         let path = dir.join("data");
-        let data = LogDir::open(&path, options()).expect(spec);
+        let data = LogDir::open_replica(&path, options()).expect(spec);
         let log = data.get_or_create(&TopicPartition::new("t", 0), None).expect(spec);
         faulty.inject(Fault::on(Call::Flush).role("log").nth(3).error(Fault::EIO));
         let mut first = None;
@@ -172,7 +173,7 @@ fn failed_sync_fails_all_writes_until_reopen() {
         assert_eq!((faulty.fired(), log.recovery_point().get()), (1, 2), "{spec}");
         drop(log);
         assert!(!data.shutdown().is_ok_and(|report| report.clean), "{spec}");
-        let data = LogDir::open(&path, options()).expect(spec);
+        let data = LogDir::open_replica(&path, options()).expect(spec);
         assert!(!data.was_clean(), "{spec}: no marker was written");
         let log = data.get_or_create(&TopicPartition::new("t", 0), None).expect(spec);
         assert!(log.log_end_offset().get() >= 2, "{spec}");
@@ -254,7 +255,7 @@ struct Workload {
 impl Workload {
     /// Opens a log, appends over rolls, waits now and then until all is durable, truncates, closes.
     fn run(&mut self, bench: &Bench) -> kseg_log::Result<()> {
-        let log = Log::open(&bench.dir, bench.options())?;
+        let log = Log::open_replica(&bench.dir, bench.options())?;
         for base in 0..6 {
             self.append(&log, base, base % 2 == 1)?;
         }

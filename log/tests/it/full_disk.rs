@@ -211,14 +211,14 @@ impl Opened {
         let (root, bench) = (disk.root(), Bench::below(&disk.root(), disk.backend(), &CONFIG));
         let dir = match opener {
             Opener::Log | Opener::UnreplicatedLog => {
-                let open = if opener == Opener::Log { Log::open } else { Log::open_unreplicated };
+                let open = if opener == Opener::Log { Log::open_replica } else { Log::open_unreplicated };
                 return Opened {
                     log: Arc::new(open(&bench.dir, bench.options()).unwrap()),
                     dir: None,
                     bench,
                 };
             }
-            Opener::Dir => LogDir::open(&root, options(&bench)).unwrap(),
+            Opener::Dir => LogDir::open_replica(&root, options(&bench)).unwrap(),
             Opener::UnreplicatedDir => {
                 let config = BrokerConfig { topic_defaults: bench.config.clone(), ..BrokerConfig::default() };
                 LogDir::open_unreplicated(&root, bench.backend.clone(), &config).unwrap()
@@ -489,7 +489,7 @@ fn a_directory_opens_with_a_lower_retention_on_a_full_disk() {
     disk.fill();
 
     let bench = Bench::on(disk.backend(), &[("retention.ms", "1")]);
-    let dir = LogDir::open(&disk.root(), options(&bench)).unwrap();
+    let dir = LogDir::open_replica(&disk.root(), options(&bench)).unwrap();
     let log = dir.get(&p(0)).unwrap().unwrap();
     log.advance_high_watermark(Offset::new(1));
 
@@ -513,7 +513,7 @@ fn a_full_disk_drops_only_an_interrupted_write_without_a_copy() {
         overwrite(&bench, &name(0, "log"), &bytes);
         disk.fill();
 
-        let opened = Log::open(&bench.dir, bench.options());
+        let opened = Log::open_replica(&bench.dir, bench.options());
         if opens {
             let log = opened.unwrap();
             assert_records(&log, 0..1);

@@ -101,11 +101,11 @@ fn a_log_is_opened_while_another_one_recovers() {
     let options =
         || LogDirOptions { scheduler: bench.scheduler.clone(), ..LogDirOptions::new(bench.backend.clone()) };
     let [slow, other] = [0, 1].map(|n| TopicPartition::new("t", n));
-    let dir = LogDir::open(Path::new("/data"), options()).expect("open");
+    let dir = LogDir::open_replica(Path::new("/data"), options()).expect("open");
     lead(&dir.get_or_create(&slow, None).expect("a log"), 3, 1, 200);
     lead(&dir.get_or_create(&other, None).expect("a log"), 4, 1, 200);
     drop(dir);
-    let dir = LogDir::open(Path::new("/data"), options()).expect("open");
+    let dir = LogDir::open_replica(Path::new("/data"), options()).expect("open");
     let opened = Mutex::new(Vec::new());
     let recover = || opened.lock().expect("logs").push(dir.get(&slow).expect("open").expect("a log"));
     let end = gate.while_blocked(
@@ -194,7 +194,7 @@ fn interrupted_recovery_leaves_no_gap() {
             let before = faulty.fired();
             faulty.inject(Fault::on(call).nth(nth).always());
             let options = kseg_log::OpenOptions { clean: false, ..bench.options() };
-            if let Ok(log) = kseg_log::Log::open(Path::new(DIR), options) {
+            if let Ok(log) = kseg_log::Log::open_replica(Path::new(DIR), options) {
                 log.abandon();
             }
             faulty.clear();
@@ -232,7 +232,7 @@ fn directory_is_synced_when_its_entries_must_be_durable() {
     let since = || std::mem::take(&mut *calls.lock().expect("notes"));
     let options =
         || LogDirOptions { scheduler: bench.scheduler.clone(), ..LogDirOptions::new(bench.backend.clone()) };
-    let open = || LogDir::open(Path::new("/data"), options()).expect("open");
+    let open = || LogDir::open_replica(Path::new("/data"), options()).expect("open");
     let partition = TopicPartition::new("t", 0);
 
     let dir = open();

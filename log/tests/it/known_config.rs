@@ -312,7 +312,7 @@ fn a_malformed_config_file_is_an_error() {
     let bench = standalone();
     for text in ["", r#"{"version":2}"#, r#"{"version":1,"defaults":{"retention.ms":"x"}}"#] {
         write(&bench, "/disk0/kseg-config.json", text);
-        let error = LogDir::open(Path::new(DATA), options(&bench)).unwrap_err().to_string();
+        let error = LogDir::open_replica(Path::new(DATA), options(&bench)).unwrap_err().to_string();
         assert!(error.contains("/disk0/kseg-config.json"), "{error}");
     }
 }

@@ -387,7 +387,7 @@ fn transaction_index_rebuild_is_atomic() {
             overwrite(&bench, &name(19, "txnindex"), &contents(&bench, &name(49, "txnindex")));
             let before = faulty.fired();
             faulty.inject(Fault::on(call).nth(nth).always());
-            let opened = Log::open(std::path::Path::new(DIR), bench.options());
+            let opened = Log::open_replica(std::path::Path::new(DIR), bench.options());
             let failed = opened.is_err();
             drop(opened.map(|log| log.abandon()));
             faulty.clear();

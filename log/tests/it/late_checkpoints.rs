@@ -64,7 +64,7 @@ fn kills_during(truncate: Truncation, is_unreplicated: bool, nth: usize) -> Vec<
     });
 
     let options = OpenOptions { scheduler: held, ..options_on(Arc::new(backend)) };
-    let open = if is_unreplicated { Log::open_unreplicated } else { Log::open };
+    let open = if is_unreplicated { Log::open_unreplicated } else { Log::open_replica };
     let log = open(Path::new(DIR), options).unwrap();
     (0..3).for_each(|_| _ = lead(&log, 2, 1, 200));
     log.roll(None).unwrap();
@@ -88,7 +88,7 @@ fn a_late_checkpoint_does_not_undo_a_lowered_one() {
             let calls = kills_during(truncate, is_unreplicated, usize::MAX).len();
             for nth in crate::sample::some(5, 0..calls) {
                 for image in kills_during(truncate, is_unreplicated, nth).into_iter().skip(nth) {
-                    let open = if is_unreplicated { Log::open_unreplicated } else { Log::open };
+                    let open = if is_unreplicated { Log::open_unreplicated } else { Log::open_replica };
                     let opened = open(Path::new(DIR), options_on(Arc::new(image)));
                     let missing = opened.map(|log| log.load_report().missing_up_to);
                     assert!(matches!(missing, Ok(None)), "truncation {number}, call {nth}: {missing:?}");

@@ -298,7 +298,7 @@ fn folder_pending_deletion_is_not_recovered() {
     let bench = Bench::new(&[]);
     let open = || {
         let options = kseg_log::OpenOptions { clean: false, ..bench.options() };
-        Log::open(Path::new(FOLDER), options).expect("a log")
+        Log::open_replica(Path::new(FOLDER), options).expect("a log")
     };
     let log = open();
     assert_eq!((bases(&log), offsets(&log)), (vec![0], (0, 0, 0)));

@@ -34,7 +34,7 @@ fn refused<T>(result: kseg_log::Result<T>) -> Error {
 fn manager_locks_its_directories_until_shutdown() {
     let bench = Bench::new(&[]);
     let first = manager(&bench, 2);
-    assert_eq!(refused(LogManager::open(&paths(2), &options(&bench))).kafka_name(), "KafkaException");
+    assert_eq!(refused(LogManager::open_replica(&paths(2), &options(&bench))).kafka_name(), "KafkaException");
     for (path, report) in first.shutdown() {
         assert!(report.expect("stopped").clean);
         assert!(!list_dir(&bench, path.to_str().expect("text")).contains(&".lock".to_owned()));
@@ -91,9 +91,10 @@ fn directory_that_cannot_be_created_is_offline() {
     let odd = [PathBuf::from("/disk0"), PathBuf::from("/dev/null/x")];
     let real = LogDirOptions::new(real_files::backend());
     let temp = tempfile::tempdir().expect("a directory");
-    let two = LogManager::open(&[temp.path().to_path_buf(), odd[1].clone()], &real).expect("one serves");
+    let two =
+        LogManager::open_replica(&[temp.path().to_path_buf(), odd[1].clone()], &real).expect("one serves");
     assert!(two.dirs().expect("dirs")[1].offline.is_some());
-    assert_eq!(refused(LogManager::open(&odd[1..], &real)).kafka_name(), "IOException");
+    assert_eq!(refused(LogManager::open_replica(&odd[1..], &real)).kafka_name(), "IOException");
 }
 
 #[test]
@@ -255,7 +256,7 @@ fn unknown_entries_are_ignored_and_reported() {
         bench.backend.names().create_dir_all(Path::new(dir)).expect("made");
     }
     bench.backend.names().write(Path::new("/disk0/notes"), b"x", false).expect("written");
-    let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new("/disk0"), options(&bench)).expect("open");
     assert_eq!(dir.unknown(), ["lost+found", "notes"]);
     assert_eq!(dir.load_all(LoadOptions::default()).expect("loaded").opened, 1);
 }
@@ -264,13 +265,16 @@ fn unknown_entries_are_ignored_and_reported() {
 fn two_spellings_of_one_directory_are_rejected() {
     let bench = Bench::new(&[]);
     let twice = [PathBuf::from("/disk0"), PathBuf::from("/disk0/./")];
-    assert_eq!(refused(LogManager::open(&twice, &options(&bench))).kafka_name(), "IllegalArgumentException");
+    assert_eq!(
+        refused(LogManager::open_replica(&twice, &options(&bench))).kafka_name(),
+        "IllegalArgumentException"
+    );
 }
 
 #[test]
 fn directory_with_a_trailing_slash_goes_offline_on_error() {
     let (faulty, bench) = faulty(&[]);
-    let dir = LogManager::open(&[PathBuf::from("/disk0/")], &options(&bench)).expect("open");
+    let dir = LogManager::open_replica(&[PathBuf::from("/disk0/")], &options(&bench)).expect("open");
     let log = dir.get_or_create(&p(0)).expect("a log");
     lead(&log, 1, 1, 100);
     faulty.inject(Fault::on(Call::Flush).role("log"));
@@ -353,7 +357,7 @@ fn metrics_follow_a_recreated_or_moved_partition() {
 #[test]
 fn log_start_is_checkpointed_only_inside_a_segment() {
     let bench = Bench::new(&[("internal.segment.bytes", "1000"), ("retention.ms", "-1")]);
-    let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new("/disk0"), options(&bench)).expect("open");
     let log = dir.get_or_create(&p(0), None).expect("a log");
     for n in 0..12 {
         lead(&log, 4, n, 500);
@@ -378,13 +382,13 @@ fn log_start_is_checkpointed_only_inside_a_segment() {
 #[test]
 fn stray_partitions_are_renamed_and_kept() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new("/disk0"), options(&bench)).expect("open");
     let known = dir.create_topic("known", 1, []).expect("a topic");
     dir.create_topic("unknown", 1, []).expect("a topic");
     dir.create_topic("elsewhere", 1, []).expect("a topic");
     lead(&dir.get_or_create(&TopicPartition::new("without-id", 0), None).expect("a log"), 1, 1, 100);
     assert!(dir.shutdown().expect("stopped").clean);
-    let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new("/disk0"), options(&bench)).expect("open");
     // Simulates a broker's metadata lookup.
     let is_stray = |partition: &TopicPartition, id| match partition.topic.as_str() {
         "elsewhere" => true,
@@ -416,7 +420,7 @@ fn zero_delay_removes_a_partition_immediately() {
 #[test]
 fn topic_changes_reach_open_and_opening_logs() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new("/disk0"), options(&bench)).expect("open");
     dir.create_topic("a", 1, [("segment.ms", "5000")]).expect("a topic");
     dir.create_topic("b", 1, []).expect("a topic");
     let (a, b) = (TopicPartition::new("a", 0), TopicPartition::new("b", 0));
@@ -445,7 +449,7 @@ fn topic_changes_reach_open_and_opening_logs() {
 #[test]
 fn partitions_are_created_with_the_topic_id() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new("/disk0"), options(&bench)).expect("open");
     let topic = dir.create_topic("t", 2, []).expect("a topic");
     for n in 0..2 {
         assert_eq!(dir.topic_id(&p(n)).expect("read"), Some(topic.id));
@@ -548,7 +552,7 @@ fn a_partition_moves_while_it_is_appended_to() {
 #[test]
 fn load_all_reports_progress_from_several_threads() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new("/disk0"), options(&bench)).expect("open");
     for n in 0..30 {
         lead(&dir.get_or_create(&p(n), None).expect("a log"), 1, 1, 100);
     }
@@ -558,7 +562,7 @@ fn load_all_reports_progress_from_several_threads() {
         .names()
         .write(Path::new("/disk0/t-7/leader-epoch-checkpoint"), b"damaged", true)
         .expect("damaged");
-    let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new("/disk0"), options(&bench)).expect("open");
     let reported = AtomicUsize::new(0);
     let options = LoadOptions {
         threads: 4,
@@ -581,7 +585,7 @@ fn load_all_reports_progress_from_several_threads() {
 #[test]
 fn topics_are_created_altered_grown_and_deleted() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new("/disk0"), options(&bench)).expect("open");
     assert_eq!(refused(dir.create_topic("t", 0, [])).kafka_name(), "InvalidPartitionsException");
     let wrong = refused(dir.create_topic("t", 1, [("segment.bytes", "13")]));
     assert!(wrong.to_string().contains("segment.bytes"), "{wrong}");
@@ -599,7 +603,7 @@ fn topics_are_created_altered_grown_and_deleted() {
     assert_eq!(refused(dir.add_partitions("t", 3)).kafka_name(), "InvalidPartitionsException");
     assert!(dir.shutdown().expect("stopped").clean);
 
-    let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new("/disk0"), options(&bench)).expect("open");
     assert_eq!(dir.topics().expect("topics")["t"].partitions, 3);
     assert_eq!(dir.get(&p(2)).expect("open").expect("a log").config().segment_ms, 9);
     dir.delete_topic("t").expect("deleted");
@@ -797,7 +801,7 @@ fn move_copies_batches_missing_from_the_epoch_file() {
 #[test]
 fn create_topic_reports_a_file_in_place_of_a_folder() {
     let bench = Bench::new(&[]);
-    let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
+    let dir = LogDir::open_replica(Path::new("/disk0"), options(&bench)).expect("open");
     bench.backend.names().write(Path::new("/disk0/t-1"), b"", true).expect("a file");
     let error = refused(dir.create_topic("t", 3, []));
     assert!(
@@ -847,7 +851,7 @@ fn create_topic_does_not_list_directories_per_partition() {
         lists() - before
     });
     bench.backend.names().create_dir_all(Path::new("/alone")).expect("a directory");
-    let alone = LogDir::open(Path::new("/alone"), options(&bench)).expect("open");
+    let alone = LogDir::open_replica(Path::new("/alone"), options(&bench)).expect("open");
     let before = lists();
     alone.get_or_create(&p(0), None).expect("a log");
     assert_eq!(
@@ -862,7 +866,7 @@ fn create_topic_does_not_list_directories_per_partition() {
 fn default_scheduler_runs_periodic_tasks() {
     let backend = kseg_io_backends::open("memory").expect("memory");
     backend.names().create_dir_all(Path::new("/disk0")).expect("a directory");
-    let dir = LogDir::open(Path::new("/disk0"), LogDirOptions::new(backend.clone())).expect("open");
+    let dir = LogDir::open_replica(Path::new("/disk0"), LogDirOptions::new(backend.clone())).expect("open");
     dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
     let every = BrokerConfig {
         log_initial_task_delay_ms: 1,
@@ -884,7 +888,7 @@ fn default_scheduler_runs_periodic_tasks() {
 /// Creates distinct topics with the same name in two directories.
 fn each_with_its_own(bench: &Bench) {
     for path in paths(2) {
-        let dir = LogDir::open(&path, options(bench)).expect("open");
+        let dir = LogDir::open_replica(&path, options(bench)).expect("open");
         dir.create_topic("t", 1, []).expect("a topic");
         assert!(dir.shutdown().expect("stopped").clean);
     }
@@ -895,14 +899,14 @@ fn conflicting_topic_ids_across_directories_are_rejected() {
     let bench = Bench::new(&[]);
     each_with_its_own(&bench);
     let ids = ["/disk0", "/disk1"].map(|dir| {
-        let dir = LogDir::open(Path::new(dir), options(&bench)).expect("open");
+        let dir = LogDir::open_replica(Path::new(dir), options(&bench)).expect("open");
         assert!(dir.was_clean());
         let id = dir.topics().expect("topics")["t"].id;
         dir.shutdown().expect("stopped");
         id
     });
     for _ in 0..2 {
-        let error = refused(LogManager::open(&paths(2), &options(&bench))).to_string();
+        let error = refused(LogManager::open_replica(&paths(2), &options(&bench))).to_string();
         let expected = format!(
             "/disk1/kseg-topics.json: topic t: id {} differs from id {} in /disk0/kseg-topics.json",
             ids[1], ids[0]
@@ -913,7 +917,7 @@ fn conflicting_topic_ids_across_directories_are_rejected() {
         ["/disk0", "/disk1"].iter().all(|dir| list_dir(&bench, dir).contains(&".kafka_cleanshutdown".into()))
     );
     // One directory opens on its own.
-    LogManager::open(&paths(1), &options(&bench)).expect("open");
+    LogManager::open_replica(&paths(1), &options(&bench)).expect("open");
 }
 
 #[test]
@@ -924,7 +928,7 @@ fn first_directory_wins_a_topic_config_conflict() {
     both.shutdown();
     // Simulates a crash before the second directory was written.
     let alone = |dir: &str, keys: &[(&str, &str)], partitions| {
-        let dir = LogDir::open(Path::new(dir), options(&bench)).expect("open");
+        let dir = LogDir::open_replica(Path::new(dir), options(&bench)).expect("open");
         dir.change_topic("t", keys.iter().copied(), [], partitions).expect("changed");
         dir.shutdown().expect("stopped");
     };
@@ -973,7 +977,7 @@ fn logs_of_several_directories_are_opened_at_the_same_time() {
         assert_eq!(dirs.len(), 2, "both are being loaded");
     });
     let options = LogDirOptions { backend: Arc::new(watched), ..options(&bench) };
-    let two = LogManager::open(&paths(2), &options).expect("open");
+    let two = LogManager::open_replica(&paths(2), &options).expect("open");
     let summary = two.load_all(LoadOptions { threads: 1, ..LoadOptions::default() });
     assert_eq!((summary.opened, summary.failed.len()), (4, 0));
 }

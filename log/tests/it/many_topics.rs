@@ -20,7 +20,7 @@ const CONFIG: &str = "/data/kseg-config.json";
 const MANY: u64 = 34;
 
 fn open(backend: Arc<dyn Backend>) -> LogDir {
-    LogDir::open(Path::new(DATA), LogDirOptions::new(backend)).unwrap()
+    LogDir::open_replica(Path::new(DATA), LogDirOptions::new(backend)).unwrap()
 }
 
 fn read(backend: &dyn Backend, path: &str) -> Option<Vec<u8>> {

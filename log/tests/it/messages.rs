@@ -129,7 +129,7 @@ fn directory_events_are_traced() {
     bench.backend.names().create_dir_all(Path::new("/disk/lost+found")).expect("made");
     let partition = |n| TopicPartition::new("t", n);
     let (dir, lines) = Lines::of(|| {
-        let dir = LogDir::open(Path::new("/disk"), options).expect("open");
+        let dir = LogDir::open_replica(Path::new("/disk"), options).expect("open");
         for n in 0..3 {
             lead(&dir.get_or_create(&partition(n), None).expect("a log"), 1, 1, 100);
         }

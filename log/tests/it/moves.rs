@@ -180,7 +180,7 @@ fn interrupted() -> Bench {
 
 /// Appends to the partition in `dir` without opening the other directories.
 fn append_in(bench: &Bench, dir: &str, time: i64) {
-    let dir = kseg_log::LogDir::open(Path::new(dir), options(bench)).expect("open");
+    let dir = kseg_log::LogDir::open_replica(Path::new(dir), options(bench)).expect("open");
     fill(&dir.get(&p(0)).expect("open").expect("a log"), 1, time);
     drop(dir);
 }

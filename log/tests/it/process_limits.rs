@@ -20,7 +20,7 @@ use crate::sweep::sweep;
 const CONFIG: &[(&str, &str)] = &[("index.interval.bytes", "1"), ("retention.ms", "-1")];
 
 fn open_dir(bench: &Bench, path: &Path) -> (LogDir, Arc<Log>) {
-    let dir = LogDir::open(path, options(bench)).expect("a directory");
+    let dir = LogDir::open_replica(path, options(bench)).expect("a directory");
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
     (dir, log)
 }
@@ -193,7 +193,7 @@ fn few_descriptors_limit_the_threads_that_load_logs() {
         for index in 0..16 {
             std::fs::create_dir(path.join(format!("t-{index}"))).expect("a folder");
         }
-        let dir = LogDir::open(path, LogDirOptions::new(real_files::backend())).expect("a directory");
+        let dir = LogDir::open_replica(path, LogDirOptions::new(real_files::backend())).expect("a directory");
 
         let threads = Mutex::new(HashSet::new());
         let options = LoadOptions {

@@ -180,7 +180,7 @@ fn idle_producers_expire_until_the_log_is_closed() {
     let open = || {
         let options =
             OpenOptions { producer_expiration_ms: 200, producer_expiration_check_ms: 1, ..bench.options() };
-        Log::open(std::path::Path::new(DIR), options).expect("a log")
+        Log::open_replica(std::path::Path::new(DIR), options).expect("a log")
     };
     let log = open();
     Draft::new(1).of(1, 0, 0).times(&[10_000_000]).lead(&log).expect("an append");

@@ -113,7 +113,7 @@ fn append(log: &Log, timestamps: Range<i64>) -> Outcome {
 
 /// Returns a log with offsets 0 to 10 in segments 0, 3, 6 and 9.
 fn filled(bench: &Bench) -> Log {
-    let log = Log::open(&bench.dir, bench.options()).expect("open");
+    let log = Log::open_replica(&bench.dir, bench.options()).expect("open");
     append(&log, 1000..1011).expect("append");
     log
 }
@@ -177,7 +177,7 @@ fn matches_recovery_after_power_loss_at_every_call() {
             disk.cut_at(call);
             let bench = Bench::on(disk.clone(), &config);
             let run = || -> Outcome {
-                let log = Log::open(&bench.dir, bench.options())?;
+                let log = Log::open_replica(&bench.dir, bench.options())?;
                 lifecycle(&log)?;
                 Ok(log.close()?)
             };
@@ -188,7 +188,8 @@ fn matches_recovery_after_power_loss_at_every_call() {
                 let case = format!("preallocate={preallocate}, call {call}, {loss:?}");
                 let bench = Bench::on(Arc::new(disk.after(loss)), &config);
                 let recover = || {
-                    Log::open(&bench.dir, OpenOptions { clean: false, ..bench.options() }).expect("recovery")
+                    Log::open_replica(&bench.dir, OpenOptions { clean: false, ..bench.options() })
+                        .expect("recovery")
                 };
                 let mut follower = match Log::open_read_only(&bench.dir, bench.backend.clone()) {
                     Err(ReadError::NoSegments { .. } | ReadError::Log(Error::NotADirectory { .. })) => {

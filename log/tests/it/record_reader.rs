@@ -203,7 +203,8 @@ fn close_abandon_and_drop_wake_waiters() {
 #[test]
 fn going_offline_wakes_the_waiters_of_every_log() {
     let backend = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
-    let dir = LogDir::open(std::path::Path::new("/data"), options(&Bench::on(backend.clone(), &[]))).unwrap();
+    let dir = LogDir::open_replica(std::path::Path::new("/data"), options(&Bench::on(backend.clone(), &[])))
+        .unwrap();
     let logs = [0, 1].map(|index| dir.get_or_create(&TopicPartition::new("t", index), None).unwrap());
     let waiters = logs.each_ref().map(|log| waiting(log, 0));
     backend.inject(Fault::on(Call::Write).always().error(5));

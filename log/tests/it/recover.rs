@@ -15,7 +15,7 @@ fn memory() -> Arc<dyn Backend> {
 }
 
 fn open_dir(bench: &Bench) -> LogDir {
-    LogDir::open(Path::new("/data"), options(bench)).expect("a data directory")
+    LogDir::open_replica(Path::new("/data"), options(bench)).expect("a data directory")
 }
 
 fn t0() -> TopicPartition {
@@ -388,7 +388,7 @@ fn folder_pending_deletion_may_have_no_segment() {
     bench.backend.names().create_dir_all(folder).expect("a folder");
     bench.backend.names().write(&folder.join(name(7, "snapshot")), b"", true).expect("written");
     let options = kseg_log::OpenOptions { clean: false, ..bench.options() };
-    let log = Log::open(folder, options).expect("a log");
+    let log = Log::open_replica(folder, options).expect("a log");
     assert_eq!((bases(&log), offsets(&log)), (vec![0], (0, 0, 0)));
     drop(log);
     let dir = open_dir(&bench);

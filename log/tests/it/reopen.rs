@@ -154,7 +154,7 @@ fn log_that_ends_below_its_start_is_reset() {
         .write(&Path::new(DIR).join("00000000000000000001.log"), &[1; 13], false)
         .expect("written");
     let options = kseg_log::OpenOptions { clean: false, log_start_offset: Offset::new(4), ..bench.options() };
-    let log = Log::open(Path::new(DIR), options).expect("a log");
+    let log = Log::open_replica(Path::new(DIR), options).expect("a log");
     assert_eq!((offsets(&log), bases(&log)), ((4, 4, 4), vec![4]));
     assert!(log.load_report().emptied);
 }
@@ -192,7 +192,7 @@ fn malformed_epoch_file_error_has_the_line_number() {
         .names()
         .write(&Path::new(DIR).join("leader-epoch-checkpoint"), b"0\n1\n0 0 0\n", true)
         .expect("written");
-    let refused = Log::open(Path::new(DIR), bench.options()).expect_err("malformed");
+    let refused = Log::open_replica(Path::new(DIR), bench.options()).expect_err("malformed");
     assert!(
         refused.to_string().contains("leader-epoch-checkpoint") && refused.to_string().contains('3'),
         "{refused}"
@@ -203,13 +203,13 @@ fn malformed_epoch_file_error_has_the_line_number() {
 fn invalid_partition_path_is_rejected() {
     let bench = Bench::new(&[]);
     for dir in ["/data/nothing", "/data/t-", "/data/t-x"] {
-        let refused = Log::open(Path::new(dir), bench.options()).expect_err("not a partition");
+        let refused = Log::open_replica(Path::new(dir), bench.options()).expect_err("not a partition");
         assert_eq!(refused.kafka_name(), "KafkaException");
         assert!(refused.to_string().contains(dir), "{refused}");
     }
     bench.backend.names().create_dir_all(Path::new("/data")).expect("a directory");
     bench.backend.names().write(Path::new("/data/f-0"), b"", false).expect("a file");
-    let refused = Log::open(Path::new("/data/f-0"), bench.options()).expect_err("a file");
+    let refused = Log::open_replica(Path::new("/data/f-0"), bench.options()).expect_err("a file");
     assert!(refused.to_string().contains("expected a directory"), "{refused}");
 }
 
@@ -284,7 +284,7 @@ fn missing_durable_records_are_reported() {
         .write(&Path::new(DIR).join("00000000000000000000.log"), b"", false)
         .expect("emptied");
     let options = kseg_log::OpenOptions { recovery_point: Offset::new(3), ..bench.options() };
-    let log = Log::open(Path::new(DIR), options).expect("a log");
+    let log = Log::open_replica(Path::new(DIR), options).expect("a log");
     assert_eq!(log.load_report().missing_up_to, Some(Offset::new(3)));
     assert!(log.load_report().to_string().contains("below offset 3"));
 }
@@ -292,7 +292,7 @@ fn missing_durable_records_are_reported() {
 /// Checks that opening the folder a second time fails by any path, and checks the message.
 #[track_caller]
 fn check_refused(options: OpenOptions, path: &Path) {
-    let error = Log::open(path, options).expect_err("the log is open already");
+    let error = Log::open_replica(path, options).expect_err("the log is open already");
     assert!(matches!(&error, Error::AlreadyOpen { dir } if dir == path), "{error:?}");
     let message = format!("{}: the log is already open in this process", path.display());
     assert_eq!((error.to_string(), error.kafka_name()), (message, "KafkaException"));
@@ -307,7 +307,7 @@ fn log_cannot_be_opened_twice_in_a_process() {
         let log = bench.open();
         lead(&log, 3, 1, 100);
         let sibling = bench.dir.with_file_name("t-1");
-        let other = Log::open(&sibling, bench.options()).expect("another log");
+        let other = Log::open_replica(&sibling, bench.options()).expect("another log");
         for path in [bench.dir.clone(), sibling.join("../t-0")] {
             check_refused(bench.options(), &path);
         }
@@ -344,7 +344,7 @@ fn failed_open_releases_the_log() {
     let path = bench.dir.join("leader-epoch-checkpoint");
     bench.backend.names().replace(&path, b"nonsense").expect("written");
     for _ in 0..2 {
-        let error = Log::open(&bench.dir, bench.options()).expect_err("a malformed file");
+        let error = Log::open_replica(&bench.dir, bench.options()).expect_err("a malformed file");
         assert!(matches!(error, Error::Checkpoint(_)), "{error:?}");
     }
     bench.backend.names().replace(&path, b"0\n0\n").expect("written");
@@ -354,8 +354,8 @@ fn failed_open_releases_the_log() {
 #[test]
 fn log_held_by_a_directory_cannot_be_opened_directly() {
     let bench = Bench::new(&[]);
-    let dir =
-        LogDir::open(Path::new("/data"), LogDirOptions::new(bench.backend.clone())).expect("a directory");
+    let dir = LogDir::open_replica(Path::new("/data"), LogDirOptions::new(bench.backend.clone()))
+        .expect("a directory");
     let partition = TopicPartition::new("t", 0);
     let log = dir.get_or_create(&partition, None).expect("a log");
     check_refused(bench.options(), &bench.dir);

@@ -260,7 +260,7 @@ fn the_snapshot_of_a_close_restores_the_last_offset_without_an_index() {
 fn a_log_does_not_open_during_an_unfinished_repair() {
     let Script { bench, .. } = Script::new("x x");
     bench.backend.names().replace(&bench.dir.join("kseg-repair-unfinished"), b"").unwrap();
-    let error = kseg_log::Log::open(&bench.dir, bench.options()).unwrap_err();
+    let error = kseg_log::Log::open_replica(&bench.dir, bench.options()).unwrap_err();
     assert!(error.to_string().contains("a repair was interrupted"), "{error}");
     assert_eq!(count(repair(&bench, false), StepKind::Lost), 0);
     assert_eq!(verified(&bench), (vec![0, 1], 2));

@@ -51,7 +51,7 @@ impl Node {
     }
 
     fn with(options: LogDirOptions) -> Result<Node> {
-        Node::in_dir(LogDir::open(Path::new(ROOT), options)?)
+        Node::in_dir(LogDir::open_replica(Path::new(ROOT), options)?)
     }
 
     fn unreplicated(backend: Arc<dyn Backend>) -> Node {

@@ -34,7 +34,7 @@ impl Groups {
     }
 
     fn open_with(options: LogDirOptions, count: i32) -> Groups {
-        let dir = LogDir::open("/data".as_ref(), options).unwrap();
+        let dir = LogDir::open_replica("/data", options).unwrap();
         dir.enable_journal(128 << 20);
         if dir.topic("raft").unwrap().is_none() {
             dir.create_topic("raft", count, [("retention.ms", "-1"), ("segment.index.bytes", "48000")])
@@ -227,7 +227,7 @@ fn a_standalone_log_restarts_atomically_below_its_start() {
     let open = |disk: &Arc<PowerLoss>| {
         let mut options = OpenOptions::new(disk.clone());
         options.config.segment_index_bytes = 48;
-        Arc::new(Log::open("/data/raft-0".as_ref(), options).unwrap())
+        Arc::new(Log::open_replica("/data/raft-0", options).unwrap())
     };
 
     sweep(0.., 8, |call| {

@@ -9,7 +9,7 @@ use kseg_log::{Log, LogDir};
 use crate::support::*;
 
 fn open(bench: &Bench) -> (LogDir, Arc<Log>) {
-    let dir = LogDir::open(&paths(1)[0], options(bench)).expect("a directory");
+    let dir = LogDir::open_replica(&paths(1)[0], options(bench)).expect("a directory");
     if dir.topic("t").expect("the topics").is_none() {
         dir.create_topic("t", 1, []).expect("a topic");
     }

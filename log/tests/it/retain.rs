@@ -351,7 +351,7 @@ fn delete_records_checks_offset_policy_and_topic() {
     let compacted = Bench::new(&[("cleanup.policy", "compact")]).open();
     assert_eq!(kafka_name(compacted.delete_records_before(None)), "PolicyViolationException");
     let bench = Bench::new(&[]);
-    let internal = Log::open(std::path::Path::new("/data/__consumer_offsets-0"), bench.options());
+    let internal = Log::open_replica(std::path::Path::new("/data/__consumer_offsets-0"), bench.options());
     let refused = internal.expect("a log").delete_records_before(None).expect_err("an internal topic");
     assert_eq!(refused.kafka_name(), "InvalidTopicException");
     assert!(refused.to_string().contains("__consumer_offsets-0"), "{refused}");

@@ -16,7 +16,7 @@ use crate::sample::some;
 use crate::support::*;
 
 fn open(bench: &Bench) -> Log {
-    Log::open(&bench.dir, bench.options()).unwrap()
+    Log::open_replica(&bench.dir, bench.options()).unwrap()
 }
 
 fn on(backend: Arc<dyn Backend>) -> Bench {
@@ -57,7 +57,7 @@ fn power_loss_never_leaves_a_log_unreadable() {
         assert!(acknowledged > Offset::ZERO, "seed {seed}");
         assert_readable(&log);
         log.close().unwrap();
-        let log = Log::open(&bench.dir, OpenOptions { clean: false, ..bench.options() }).unwrap();
+        let log = Log::open_replica(&bench.dir, OpenOptions { clean: false, ..bench.options() }).unwrap();
         assert_eq!(log.log_end_offset(), acknowledged.next(), "seed {seed}");
     }
 }
@@ -103,14 +103,17 @@ fn the_log_start_offset_survives_power_loss_and_adoption() {
     assert_eq!(open(&bench).high_watermark().get(), 10);
 
     let parent: &Path = bench.dir.parent().unwrap();
-    let dir = LogDir::open(parent, options(&bench)).unwrap();
+    let dir = LogDir::open_replica(parent, options(&bench)).unwrap();
     let adopted = dir.get_or_create(log.partition(), None).unwrap();
     assert_eq!(adopted.log_start_offset().get(), 5);
     adopted.truncate_fully_and_start_at(Offset::new(2), None).unwrap();
     lead(&adopted, 1, 1, 100);
     assert!(dir.shutdown().unwrap().clean);
     assert_eq!(spans(&open(&bench), 2), [(2, 2)]);
-    assert!(!LogDir::open(parent, options(&bench)).unwrap().was_clean(), "a lone log has written since");
+    assert!(
+        !LogDir::open_replica(parent, options(&bench)).unwrap().was_clean(),
+        "a lone log has written since"
+    );
 }
 
 #[test]
@@ -189,8 +192,8 @@ fn a_second_process_cannot_open_the_log() {
     let backend = real_files::backend();
     if let Some(path) = std::env::var_os(CHILD) {
         let bench = Bench::below(path.as_ref(), backend, &[]);
-        assert!(matches!(Log::open(&bench.dir, bench.options()), Err(Error::Locked { .. })));
-        assert!(matches!(LogDir::open(path.as_ref(), options(&bench)), Err(Error::Locked { .. })));
+        assert!(matches!(Log::open_replica(&bench.dir, bench.options()), Err(Error::Locked { .. })));
+        assert!(matches!(LogDir::open_replica(path, options(&bench)), Err(Error::Locked { .. })));
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -202,10 +205,10 @@ fn a_second_process_cannot_open_the_log() {
     };
     let bench = Bench::below(data.path(), backend, &[]);
     let log = open(&bench);
-    Log::open(&data.path().join("sibling-0"), bench.options()).unwrap().close().unwrap();
+    Log::open_replica(&data.path().join("sibling-0"), bench.options()).unwrap().close().unwrap();
     assert_excluded();
     log.close().unwrap();
-    let _dir = LogDir::open(data.path(), options(&bench)).unwrap();
+    let _dir = LogDir::open_replica(data.path(), options(&bench)).unwrap();
     std::fs::read(data.path().join(".lock")).unwrap();
     assert_excluded();
 }
@@ -230,7 +233,7 @@ fn a_lone_log_in_a_brokers_directory_gets_no_default_retention() {
 fn the_default_scheduler_frees_the_space_of_deleted_segments() {
     let bench = Bench::new(&[("file.delete.delay.ms", "1")]);
     let options = OpenOptions { config: bench.config.clone(), ..OpenOptions::new(bench.backend.clone()) };
-    let log = Log::open(&bench.dir, options).unwrap();
+    let log = Log::open_replica(&bench.dir, options).unwrap();
     lead(&log, 1, 1, 100);
     log.advance_high_watermark(log.log_end_offset());
     assert_eq!(log.delete_old_segments().unwrap().deleted, 1);
@@ -249,7 +252,7 @@ fn the_default_scheduler_frees_the_space_of_deleted_segments() {
 #[test]
 fn a_directory_keeps_what_a_lone_log_committed() {
     let (bench, partition) = (Bench::new(&[]), TopicPartition::new("t", 0));
-    let open_dir = || LogDir::open(bench.dir.parent().unwrap(), options(&bench)).unwrap();
+    let open_dir = || LogDir::open_replica(bench.dir.parent().unwrap(), options(&bench)).unwrap();
     let dir = open_dir();
     lead(&dir.get_or_create(&partition, None).unwrap(), 2, 1, 100);
     dir.shutdown().unwrap();
@@ -263,8 +266,11 @@ fn a_directory_keeps_what_a_lone_log_committed() {
 fn configuration_for_one_purpose_does_not_enable_cleanup_elsewhere() {
     let bench = Bench::new(&[]);
     let open_dir = |pairs: &[(&str, &str)]| {
-        LogDir::open(bench.dir.parent().unwrap(), LogDirOptions { config: config(pairs), ..options(&bench) })
-            .unwrap()
+        LogDir::open_replica(
+            bench.dir.parent().unwrap(),
+            LogDirOptions { config: config(pairs), ..options(&bench) },
+        )
+        .unwrap()
     };
     open_dir(&[("cleanup.policy", "compact")]).shutdown().unwrap();
     let dir = open_dir(&[]);

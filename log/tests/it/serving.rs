@@ -65,7 +65,7 @@ fn decompression_stops_at_the_limit_of_the_log_or_its_directory() {
     for compression in ["producer", "uncompressed", "lz4"] {
         for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
             let bench = Bench::new(&[("compression.type", compression)]);
-            let dir = LogDir::open(Path::new("/data"), options(&bench)).unwrap();
+            let dir = LogDir::open_replica(Path::new("/data"), options(&bench)).unwrap();
             let log = dir.get_or_create(&p(0), None).unwrap();
             let batch = |size| Draft::new(1).value(size).codec(codec).bytes();
             assert_eq!(produce(&log, batch(20_000)), 0);
@@ -87,7 +87,7 @@ fn decompression_stops_at_the_limit_of_the_log_or_its_directory() {
 fn the_record_limit_of_a_topic_follows_changes_and_restarts() {
     const KEY: &str = "max.decompressed.message.bytes";
     let bench = Bench::new(&[]);
-    let open = || LogDir::open(Path::new("/data"), options(&bench)).unwrap();
+    let open = || LogDir::open_replica(Path::new("/data"), options(&bench)).unwrap();
     let batch = |size| Draft::new(20).value(size).codec(Codec::Zstd).bytes();
 
     let dir = open();
@@ -182,7 +182,7 @@ fn an_unreplicated_directory_shows_its_records_after_a_restart() {
 
 #[test]
 fn a_client_cannot_append_to_an_internal_topic() {
-    let dir = LogDir::open(Path::new("/data"), options(&Bench::new(&[]))).unwrap();
+    let dir = LogDir::open_replica(Path::new("/data"), options(&Bench::new(&[]))).unwrap();
     for topic in ["__consumer_offsets", "__kseg_positions"] {
         let log = dir.get_or_create(&TopicPartition::new(topic, 0), None).unwrap();
         assert_eq!(produce(&log, Draft::new(1).bytes()), 17);

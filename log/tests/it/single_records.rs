@@ -150,7 +150,7 @@ fn an_async_sync_rolls_on_another_thread() {
         }
     });
     let options = OpenOptions { config: config(&SMALL_SEGMENTS), ..OpenOptions::new(Arc::new(watched)) };
-    let log = Arc::new(Log::open_unreplicated(DIR.as_ref(), options).unwrap());
+    let log = Arc::new(Log::open_unreplicated(DIR, options).unwrap());
     syncing.lock().unwrap().clear();
 
     for _ in 0..10 {
@@ -229,7 +229,7 @@ fn a_sync_commits_in_a_directory_only_if_it_has_no_replicas() {
     for is_replicated in [false, true] {
         let (path, backend) = (Path::new("/data"), kseg_io_backends::open("memory").unwrap());
         let dir = if is_replicated {
-            LogDir::open(path, LogDirOptions::new(backend))
+            LogDir::open_replica(path, LogDirOptions::new(backend))
         } else {
             LogDir::open_unreplicated(path, backend, &BrokerConfig::default())
         };

@@ -103,7 +103,7 @@ fn interrupted_split_completes_on_the_next_open() {
                 let before = faulty.fired();
                 faulty.inject(Fault::on(call).nth(nth).always());
                 let unclean = || OpenOptions { clean: false, ..bench.options() };
-                if let Ok(log) = Log::open(Path::new(DIR), unclean()) {
+                if let Ok(log) = Log::open_replica(Path::new(DIR), unclean()) {
                     log.abandon();
                 }
                 faulty.clear();

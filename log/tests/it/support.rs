@@ -58,14 +58,14 @@ impl Bench {
     }
 
     pub(crate) fn open(&self) -> Log {
-        Log::open(&self.dir, self.options()).expect("a log")
+        Log::open_replica(&self.dir, self.options()).expect("a log")
     }
 
     /// Opens it after a crash, with this recovery point.
     pub(crate) fn open_unclean(&self, recovery_point: i64) -> Log {
         let options =
             OpenOptions { clean: false, recovery_point: Offset::new(recovery_point), ..self.options() };
-        Log::open(&self.dir, options).expect("a log")
+        Log::open_replica(&self.dir, options).expect("a log")
     }
 
     /// Opens it after a crash, with the recovery point and log start of a checkpoint.
@@ -76,7 +76,7 @@ impl Bench {
             log_start_offset: Offset::new(log_start),
             ..self.options()
         };
-        Log::open(&self.dir, options).expect("a log")
+        Log::open_replica(&self.dir, options).expect("a log")
     }
 
     /// Names and sizes of the files in the log's directory.
@@ -353,7 +353,7 @@ pub(crate) fn paths(count: usize) -> Vec<PathBuf> {
 
 /// Opens a manager with `count` data directories.
 pub(crate) fn manager(bench: &Bench, count: usize) -> LogManager {
-    LogManager::open(&paths(count), &options(bench)).expect("a manager")
+    LogManager::open_replica(&paths(count), &options(bench)).expect("a manager")
 }
 
 /// Returns a partition of topic `t`.

@@ -173,8 +173,12 @@ fn a_data_directory_keeps_the_history() {
 #[test]
 fn a_log_opened_on_its_own_keeps_the_history() {
     let broker = Broker::new(None);
-    for open in [Log::open_with_checkpoints, Log::open, Log::open] {
-        let log = open(&broker.path("t-0"), OpenOptions::new(backend())).unwrap();
+    for has_checkpoints in [true, false, false] {
+        let (path, options) = (broker.path("t-0"), OpenOptions::new(backend()));
+        let log = match has_checkpoints {
+            true => Log::open_with_checkpoints(&path, options).unwrap(),
+            false => Log::open_replica(&path, options).unwrap(),
+        };
         assert_protected(&log);
         log.close().unwrap();
         assert_eq!(broker.history(), HISTORY);

@@ -30,7 +30,7 @@ impl Running {
         let dir = tempfile::tempdir().unwrap();
         let backend = backends::backend(spec, dir.path())?;
         let folder = dir.path().join("t-0");
-        let log = Log::open(&folder, OpenOptions::new(backend)).unwrap();
+        let log = Log::open_replica(&folder, OpenOptions::new(backend)).unwrap();
 
         for index in 0..4 {
             log.append_as_leader(batch(1, 1, SIZE as usize), LeaderEpoch::new(0), Origin::Client).unwrap();

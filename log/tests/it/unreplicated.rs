@@ -304,7 +304,10 @@ fn a_log_does_not_reuse_the_lost_offsets_of_a_rolling_log() {
         change(&bench);
 
         if number > 0 {
-            assert!(matches!(Log::open(&bench.dir, bench.options()), Err(Error::Lost { .. })), "{number}");
+            assert!(
+                matches!(Log::open_replica(&bench.dir, bench.options()), Err(Error::Lost { .. })),
+                "{number}"
+            );
             assert!(matches!(open(&bench), Err(Error::Lost { .. })), "{number}");
             repair(&bench);
         }
@@ -315,7 +318,8 @@ fn a_log_does_not_reuse_the_lost_offsets_of_a_rolling_log() {
 #[test]
 fn a_registered_topic_does_not_adopt_a_rolling_log_without_segments() {
     let bench = Bench { dir: "/data/events-0".into(), ..Bench::new(&[]) };
-    let open_dir = || LogDir::open(Path::new("/data"), LogDirOptions::new(bench.backend.clone())).unwrap();
+    let open_dir =
+        || LogDir::open_replica(Path::new("/data"), LogDirOptions::new(bench.backend.clone())).unwrap();
     let dir = open_dir();
     dir.create_topic("events", 1, [("retention.ms", "-1")]).unwrap();
     dir.shutdown().unwrap();

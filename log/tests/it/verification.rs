@@ -14,7 +14,7 @@ const V2: TransactionVersion = TransactionVersion::V2;
 
 fn open(bench: &Bench, verify_transactions: bool) -> Log {
     let options = OpenOptions { verify_transactions, ..bench.options() };
-    Log::open(std::path::Path::new(DIR), options).expect("a log")
+    Log::open_replica(std::path::Path::new(DIR), options).expect("a log")
 }
 
 fn start(
@@ -187,7 +187,7 @@ fn unfinished_verification_expires() {
         verify_transactions: true,
         ..bench.options()
     };
-    let log = Log::open(std::path::Path::new(DIR), options).expect("a log");
+    let log = Log::open_replica(std::path::Path::new(DIR), options).expect("a log");
     begin(&log, 0, 0, V2);
     bench.scheduler.advance(999);
     assert!(stored_guard(&log).is_some());
@@ -248,7 +248,7 @@ fn directory_applies_the_brokers_producer_settings() {
             scheduler: bench.scheduler.clone(),
             ..LogDirOptions::new(bench.backend.clone()).for_broker(&broker(pairs))
         };
-        let dir = LogDir::open(std::path::Path::new(&format!("/disk{n}")), options).expect("open");
+        let dir = LogDir::open_replica(std::path::Path::new(&format!("/disk{n}")), options).expect("open");
         let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
         assert_eq!(first.lead(&log).is_err(), verified);
         Draft::new(1).of(7, 0, 0).times(&[10_000_000]).lead(&log).expect("no transaction");

@@ -19,9 +19,9 @@ fn a_dropped_log_can_be_opened_again_with_any_scheduler() {
                 options.scheduler = ThreadScheduler::start().unwrap();
             }
 
-            append(&Log::open(Path::new("/t-0"), options.clone()).unwrap(), 0);
+            append(&Log::open_replica(Path::new("/t-0"), options.clone()).unwrap(), 0);
 
-            assert_eq!(bases(&Log::open(Path::new("/t-0"), options).unwrap(), 0), [0]);
+            assert_eq!(bases(&Log::open_replica(Path::new("/t-0"), options).unwrap(), 0), [0]);
         });
     }
 }
@@ -31,21 +31,21 @@ fn a_timer_that_is_due_does_not_keep_a_dropped_log_open() {
     model::check(|| {
         let mut options = OpenOptions::new(memory());
         options.config.flush_ms = 1000;
-        let log = Log::open(Path::new("/t-0"), options.clone()).unwrap();
+        let log = Log::open_replica(Path::new("/t-0"), options.clone()).unwrap();
         append(&log, 0);
 
         // The timer and this thread wake together.
         model::sleep(Duration::from_millis(1001));
         drop(log);
 
-        assert_eq!(bases(&Log::open(Path::new("/t-0"), options).unwrap(), 0), [0]);
+        assert_eq!(bases(&Log::open_replica(Path::new("/t-0"), options).unwrap(), 0), [0]);
     });
 }
 
 #[test]
 fn an_awaited_flush_runs_in_the_background() {
     model::check(|| {
-        let log = Arc::new(Log::open(Path::new("/t-0"), OpenOptions::new(memory())).unwrap());
+        let log = Arc::new(Log::open_replica(Path::new("/t-0"), OpenOptions::new(memory())).unwrap());
 
         block_on(append_durable(&log, 0)).unwrap();
 

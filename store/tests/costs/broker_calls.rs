@@ -69,7 +69,7 @@ impl Subject for Broker {
         let mut options = LogDirOptions::new(disk);
         // The system's clock would look for the vDSO, which Valgrind unmaps.
         options.clock = Arc::new(ManualClock::new(1_000_000));
-        let dir = LogDir::open(path, options).unwrap();
+        let dir = LogDir::open_replica(path, options).unwrap();
         if dir.topic("main").unwrap().is_none() {
             dir.create_topic("main", 2, [("index.interval.bytes", "0")]).unwrap();
         }

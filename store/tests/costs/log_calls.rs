@@ -58,7 +58,7 @@ impl Subject for Dir {
     fn open(disk: Arc<Metered>, size: Size) -> Dir {
         let path = Path::new("/data");
         disk.names().create_dir_all(path).unwrap();
-        let dir = LogDir::open(path, LogDirOptions::new(disk.clone())).unwrap();
+        let dir = LogDir::open_replica(path, LogDirOptions::new(disk.clone())).unwrap();
         let manager = Manager::new(ManagerOptions::default(), disk, Arc::new(SystemClock)).unwrap();
         dir.set_compaction(Some(manager.clone()));
 

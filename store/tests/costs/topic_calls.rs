@@ -38,7 +38,7 @@ impl Subject for Node {
     const DIMENSIONS: &[Dimension] = &[Partitions];
 
     fn open(disk: Arc<Metered>, size: Size) -> Node {
-        let manager = LogManager::open(&DIRS.map(PathBuf::from), &LogDirOptions::new(disk)).unwrap();
+        let manager = LogManager::open_replica(&DIRS.map(PathBuf::from), &LogDirOptions::new(disk)).unwrap();
         let serial = 10_000 + 2 * manager.partitions().unwrap().len() as u64;
         Node { size, manager, serial }
     }

@@ -127,5 +127,5 @@ fn a_closed_store_has_only_partitions_and_known_files() {
     let entries = backend.names().list("/data".as_ref()).unwrap();
     let folders: Vec<_> = entries.iter().filter(|entry| entry.kind == kseg_io_backends::Kind::Dir).collect();
     assert_eq!(folders.iter().map(|entry| &entry.name).collect::<Vec<_>>(), ["t-0"]);
-    assert_eq!(LogDir::open("/data".as_ref(), LogDirOptions::new(backend)).unwrap().unknown(), [""; 0]);
+    assert_eq!(LogDir::open_replica("/data", LogDirOptions::new(backend)).unwrap().unknown(), [""; 0]);
 }

@@ -147,7 +147,7 @@ fn no_append_to_a_directory_waits_for_a_roll_or_an_epoch() {
         if has_thread {
             options.scheduler = ThreadScheduler::start().unwrap();
         }
-        let dir = LogDir::open(Path::new("/data"), options).unwrap();
+        let dir = LogDir::open_replica(Path::new("/data"), options).unwrap();
         let open = |partition| dir.get_or_create(&TopicPartition::new("t", partition), None).unwrap();
 
         check_rolls(&syncs, &[0, 1, 2].map(open));
@@ -159,7 +159,7 @@ fn no_append_to_a_single_log_waits_for_a_roll_or_an_epoch() {
     let syncs = Syncs::new();
     let mut options = OpenOptions::new(Arc::clone(&syncs.backend));
     options.config.segment_bytes = SEGMENT_BYTES as _;
-    let log = Log::open(Path::new("/data/t-0"), options).unwrap();
+    let log = Log::open_replica(Path::new("/data/t-0"), options).unwrap();
 
     check_rolls(&syncs, &[Arc::new(log)]);
 }

@@ -68,7 +68,7 @@ fn a_delayed_delete_before_never_reaches_a_new_topic_of_that_name() {
 #[test]
 fn a_deleted_log_cannot_access_the_folder_of_its_successor() {
     let (backend, id) = (memory(), TopicPartition::new("t", 0));
-    let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(backend.clone())).unwrap();
+    let dir = LogDir::open_replica("/data", LogDirOptions::new(backend.clone())).unwrap();
     let old = dir.get_or_create(&id, None).unwrap();
     dir.delete(&id).unwrap();
     let file = dir.get_or_create(&id, None).unwrap().dir().join("leader-epoch-checkpoint");
@@ -84,7 +84,7 @@ fn a_deleted_log_cannot_access_the_folder_of_its_successor() {
 #[test]
 fn a_new_partition_does_not_inherit_a_high_watermark() {
     let (disk, id) = (Arc::new(PowerLoss::new()), TopicPartition::new("t", 0));
-    let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(disk.clone())).unwrap();
+    let dir = LogDir::open_replica("/data", LogDirOptions::new(disk.clone())).unwrap();
     let write = || {
         let log = dir.get_or_create(&id, None).unwrap();
         BatchWriter::new(log.clone(), Default::default()).append(None, None, Some(b"v"), &[]).unwrap();
@@ -95,8 +95,7 @@ fn a_new_partition_does_not_inherit_a_high_watermark() {
     dir.checkpoint().unwrap();
     dir.delete(&id).unwrap();
     write();
-    let dir =
-        LogDir::open("/data".as_ref(), LogDirOptions::new(Arc::new(disk.after(Loss::Nothing)))).unwrap();
+    let dir = LogDir::open_replica("/data", LogDirOptions::new(Arc::new(disk.after(Loss::Nothing)))).unwrap();
     let log = dir.get(&id).unwrap().unwrap();
     assert_eq!((log.log_end_offset().get(), log.high_watermark().get()), (1, 0));
 }

@@ -320,7 +320,7 @@ fn trimming_and_truncating_cause_no_alarm() {
             }
             assert!(is_healthy(&disk));
 
-            let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(disk.clone())).unwrap();
+            let dir = LogDir::open_replica("/data", LogDirOptions::new(disk.clone())).unwrap();
             dir.truncate_to(&TopicPartition::new("t", 0), Offset::new(2)).unwrap();
             assert_eq!(offsets(&reopen(&Arc::new(disk.after(Loss::Everything)))), [1]);
         }
@@ -341,7 +341,7 @@ fn a_newer_format_version_is_refused_without_a_change() {
             builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap_err().to_string(),
             builder(disk.clone()).self_repair(true).open("/data").unwrap_err().to_string(),
             builder(disk.clone()).open_read_only("/data").unwrap_err().to_string(),
-            LogDir::open("/data".as_ref(), LogDirOptions::new(disk.clone())).unwrap_err().to_string(),
+            LogDir::open_replica("/data", LogDirOptions::new(disk.clone())).unwrap_err().to_string(),
             Repair::new(disk.clone()).plan("/data".as_ref()).unwrap_err().to_string(),
         ] {
             assert!(error.contains("format version 5"), "{error}");

@@ -296,7 +296,7 @@ fn every_reader_sees_logged_changes_and_a_close_merges_them() {
     check(disk.clone());
     let crashed: Arc<dyn Backend> = Arc::new(disk.after(Loss::Everything));
     check(crashed.clone());
-    let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(crashed.clone())).unwrap();
+    let dir = LogDir::open_replica("/data", LogDirOptions::new(crashed.clone())).unwrap();
     assert!(dir.unknown().is_empty() && dir.topics().unwrap().into_keys().eq(store.topics()));
     dir.load_all(Default::default()).and_then(|_| dir.shutdown()).unwrap();
     store.close().unwrap();
@@ -321,7 +321,7 @@ fn topic_changes_survive_power_loss_at_every_call() {
         ];
         let done = steps.iter().take_while(|step| step().is_ok()).count();
         let after: Arc<dyn Backend> = Arc::new(disk.after(Loss::Random(call)));
-        let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(after)).unwrap();
+        let dir = LogDir::open_replica("/data", LogDirOptions::new(after)).unwrap();
         let topics = dir.topics().unwrap();
         let applied = [
             topics.contains_key("new"),
@@ -347,7 +347,7 @@ fn an_interrupted_merge_loses_no_change() {
     let base = Arc::new(simulated_disk());
     let store = with_topics(base.clone(), MANY);
     store.delete_topic(&name(0)).unwrap();
-    let open_dir = |disk| LogDir::open("/data".as_ref(), LogDirOptions::new(disk));
+    let open_dir = |disk| LogDir::open_replica("/data", LogDirOptions::new(disk));
     sweep_copies(&base.after(Loss::Everything), 1, |disk, call| {
         assert!(read_file(&*disk, CHANGES).is_some());
         disk.cut_at(disk.calls() + call);

@@ -88,7 +88,7 @@ fn a_stored_record_is_appended_elsewhere_unchanged() {
     use kseg_log::{BatchWriter, LogDir, LogDirOptions, Timestamp, TopicPartition, WriterOptions};
     let backend = memory();
     open(backend.clone(), TopicConfig::new()).0.close().unwrap();
-    let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(backend.clone())).unwrap();
+    let dir = LogDir::open_replica("/data", LogDirOptions::new(backend.clone())).unwrap();
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap();
     let mut writer = BatchWriter::new(log, WriterOptions::default());
     let headers: [(&[u8], Option<&[u8]>); 3] = [(b"\xff\xfe", Some(b"v")), (b"h", None), (b"h", Some(b""))];

@@ -199,7 +199,7 @@ fn no_damage_to_the_points_or_the_indexes_hides_a_record() {
 fn a_point_is_ignored_after_another_program_has_replaced_its_batches() {
     let disk = crashed(20, 0, Loss::Nothing);
     let stale = disk.names().read(POINTS.as_ref(), 1 << 20).unwrap().unwrap();
-    let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(disk.clone())).unwrap();
+    let dir = LogDir::open_replica("/data", LogDirOptions::new(disk.clone())).unwrap();
     let log = dir.get(&TopicPartition::new("t", 0)).unwrap().unwrap();
     log.truncate_to(Offset::new(10)).unwrap();
     assert_ne!(disk.names().read(POINTS.as_ref(), 1 << 20).unwrap().unwrap(), stale);

@@ -189,7 +189,7 @@ fn topics_from_kseg_log_expire_only_if_retention_was_set() {
         let backend = memory();
         let mut options = LogDirOptions::new(backend.clone());
         options.config.retention_ms = default_ms;
-        let dir = LogDir::open(Path::new("/data"), options).unwrap();
+        let dir = LogDir::open_replica(Path::new("/data"), options).unwrap();
         dir.create_topic("listed", 1, []).unwrap();
         dir.create_topic("week", 1, [("retention.ms", "604800000")]).unwrap();
         dir.get_or_create(&TopicPartition::new("sparse", 2_000_000), None).unwrap();

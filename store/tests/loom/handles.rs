@@ -66,7 +66,7 @@ fn a_reopen_races_with_the_drop_of_each_handle_of_a_log() {
     ];
     for handle in handles {
         assert_drop_is_a_step(
-            |disk| Log::open("/t-0".as_ref(), model::open_options(disk)).map(Arc::new).ok(),
+            |disk| Log::open_replica("/t-0", model::open_options(disk)).map(Arc::new).ok(),
             handle,
         );
     }
@@ -75,6 +75,6 @@ fn a_reopen_races_with_the_drop_of_each_handle_of_a_log() {
 #[test]
 fn a_reopen_races_with_the_drop_of_a_directory() {
     let open =
-        |disk| LogDir::open("/d".as_ref(), model::dir_options(disk)).map(|dir| Mutex::new(Some(dir))).ok();
+        |disk| LogDir::open_replica("/d", model::dir_options(disk)).map(|dir| Mutex::new(Some(dir))).ok();
     assert_drop_is_a_step(open, |dir| Box::new(dir.lock().unwrap().take()));
 }

@@ -32,7 +32,7 @@ pub(crate) fn check(name: &str) -> Result<Vec<String>, String> {
     storage.import(&data)?;
     // A killed process leaves the lock file but does not hold the lock.
     let options = LogDirOptions::new(storage.backend().clone());
-    let dir = LogDir::open(&data, options).map_err(|e| e.to_string())?;
+    let dir = LogDir::open_replica(&data, options).map_err(|e| e.to_string())?;
     let mut wrong = Vec::new();
     if dir.was_clean() != (name == "clean") {
         wrong.push(format!("{name}: wrong clean-shutdown status: {}", dir.was_clean()));

@@ -14,15 +14,15 @@ use crate::Outcome;
 pub(super) fn broker_excludes_kseg(broker: &Broker, partition: &str) -> Outcome {
     let data = broker.folder.join("data");
     let attempts = [
-        ("LogDir::open", open_dir(&data).map(drop)),
-        ("Log::open", open_log(&data.join(partition)).map(drop)),
+        ("LogDir::open_replica", open_dir(&data).map(drop)),
+        ("Log::open_replica", open_log(&data.join(partition)).map(drop)),
     ];
     for (call, result) in attempts {
         if !matches!(result, Err(Error::Locked { .. })) {
             return Err(format!("{call} next to a running broker: expected Error::Locked, found {result:?}"));
         }
     }
-    println!("broker: a running broker locks out LogDir::open and Log::open");
+    println!("broker: a running broker locks out LogDir::open_replica and Log::open_replica");
     Ok(())
 }
 
@@ -55,9 +55,9 @@ fn expect_locked_out(broker: &mut Broker, data: &Path, holder: &str) -> Outcome 
 }
 
 fn open_dir(path: &Path) -> kseg_log::Result<LogDir> {
-    LogDir::open(path, LogDirOptions::new(Arc::new(StdBackend::new())))
+    LogDir::open_replica(path, LogDirOptions::new(Arc::new(StdBackend::new())))
 }
 
 fn open_log(path: &Path) -> kseg_log::Result<Log> {
-    Log::open(path, OpenOptions::new(Arc::new(StdBackend::new())))
+    Log::open_replica(path, OpenOptions::new(Arc::new(StdBackend::new())))
 }

@@ -168,7 +168,7 @@ fn partition(topic: &Topic) -> TopicPartition {
 }
 
 fn open_dir(data: &Path) -> Result<LogDir, String> {
-    LogDir::open(data, LogDirOptions::new(Arc::new(StdBackend::new()))).map_err(|e| e.to_string())
+    LogDir::open_replica(data, LogDirOptions::new(Arc::new(StdBackend::new()))).map_err(|e| e.to_string())
 }
 
 /// Loads every partition, including the broker's internal topics.

@@ -45,7 +45,7 @@ fn open_log(folder: &Path, backend: Arc<dyn Backend>) -> Result<(LogDir, Arc<Log
     let config =
         LogConfig::from_pairs([("internal.segment.bytes", SEGMENT_BYTES)]).map_err(|e| e.to_string())?;
     let options = LogDirOptions { config, ..LogDirOptions::new(backend) };
-    let dir = LogDir::open(folder, options).map_err(|e| e.to_string())?;
+    let dir = LogDir::open_replica(folder, options).map_err(|e| e.to_string())?;
     let log = dir.get_or_create(&partition(), None).map_err(|e| e.to_string())?;
     Ok((dir, log))
 }

@@ -126,7 +126,7 @@ impl Job<'_> {
     }
 
     fn open(&self) -> Result<LogDir> {
-        Ok(LogDir::open(self.dir, LogDirOptions::new(kseg_io_backends::open(self.backend)?))?)
+        Ok(LogDir::open_replica(self.dir, LogDirOptions::new(kseg_io_backends::open(self.backend)?))?)
     }
 
     /// Opens the directory and loads all partitions. The result is the sum of their end offsets.

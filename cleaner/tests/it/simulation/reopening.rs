@@ -35,7 +35,7 @@ fn the_task_of_an_append_does_not_keep_a_dropped_log_locked() {
         let options = OpenOptions { scheduler, ..OpenOptions::new(slow_backend()) };
 
         for life in 0..30 {
-            let log = Log::open(Path::new("/data/t-0"), options.clone()).unwrap();
+            let log = Log::open_replica(Path::new("/data/t-0"), options.clone()).unwrap();
             assert_eq!(log.log_end_offset().get(), i64::from(life));
             append(&log, life);
         }
@@ -53,7 +53,7 @@ fn a_periodic_task_does_not_keep_a_dropped_directory_locked() {
         };
 
         for life in 0..30 {
-            let dir = LogDir::open(Path::new("/data"), LogDirOptions::new(backend.clone())).unwrap();
+            let dir = LogDir::open_replica(Path::new("/data"), LogDirOptions::new(backend.clone())).unwrap();
             let log = dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap();
             assert_eq!(log.log_end_offset().get(), i64::from(life));
 

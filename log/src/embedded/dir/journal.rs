@@ -41,7 +41,7 @@ impl LogDir {
     /// use kseg_log::{BatchWriter, LogDir, LogDirOptions};
     ///
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(kseg_io_backends::open("memory")?))?;
+    /// let dir = LogDir::open_replica("/data", LogDirOptions::new(kseg_io_backends::open("memory")?))?;
     /// dir.enable_journal(64 << 20);
     /// dir.create_topic("orders", 2, [("retention.ms", "-1")])?;
     /// let first = dir.get_or_create(&TopicPartition::new("orders", 0), None)?;

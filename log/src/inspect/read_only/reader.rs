@@ -36,7 +36,7 @@ impl Log {
     /// use kseg_log::Log;
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let (dir, backend) = (std::path::Path::new("/data/orders-0"), kseg_io_backends::open("memory")?);
-    /// # let log = Log::open(dir, kseg_log::OpenOptions::new(backend.clone()))?;
+    /// # let log = Log::open_replica(dir, kseg_log::OpenOptions::new(backend.clone()))?;
     /// # let (mut builder, mut bytes) = (kseg_format::RecordBatchBuilder::new(Default::default()), bytes::BytesMut::new());
     /// # builder.append(Some(kseg_format::Timestamp::new(1)), None, Some(b"value"), &[])?;
     /// # builder.finish(&mut bytes)?;

@@ -27,7 +27,7 @@ impl DirInner {
     /// The caller fills it with [`Log::append_as_follower`] and then calls [`promote`](Self::promote).
     ///
     /// # Errors
-    /// Those of [`Log::open`]. With a long topic name, the directory name may exceed the file system's limit.
+    /// Those of [`Log::open_replica`]. With a long topic name, the directory name may exceed the file system's limit.
     ///
     /// Source: Kafka `LogManager.getOrCreateLog` with `isFuture`.
     pub(crate) fn begin_future(

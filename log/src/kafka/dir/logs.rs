@@ -25,7 +25,7 @@ impl LogDir {
     /// Blocks while another thread is opening the same log.
     ///
     /// # Errors
-    /// Those of [`Log::open`], or [`Error::Offline`].
+    /// Those of [`Log::open_replica`], or [`Error::Offline`].
     pub fn get(&self, partition: &TopicPartition) -> Result<Option<Arc<Log>>> {
         if partition.partition < 0 {
             return Ok(None);
@@ -42,7 +42,7 @@ impl LogDir {
     /// [`get`](Self::get) does. The folder's name is durable on return.
     ///
     /// # Errors
-    /// [`Error::TopicName`] for an invalid topic name, [`Error::Offline`], or an error from [`Log::open`].
+    /// [`Error::TopicName`] for an invalid topic name, [`Error::Offline`], or an error from [`Log::open_replica`].
     ///
     /// # Examples
     /// ```

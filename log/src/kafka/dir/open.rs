@@ -84,8 +84,8 @@ impl LogDir {
     /// - [`Error::Io`] on an I/O failure.
     ///
     /// A failed open leaves the clean shutdown marker in place, unless it failed while removing the marker.
-    pub fn open(path: &Path, options: LogDirOptions) -> Result<LogDir> {
-        LogDir::open_with(path, options, &ConfigSources::default())
+    pub fn open_replica(path: impl AsRef<Path>, options: LogDirOptions) -> Result<LogDir> {
+        LogDir::open_with(path.as_ref(), options, &ConfigSources::default())
     }
 
     /// Opens the data directory like [`open`](Self::open), with additional sources of topic configuration.

@@ -9,7 +9,7 @@ use crate::kafka::partition::open::OpenOptions;
 use crate::runtime::clock::Clock;
 use crate::runtime::scheduler::Scheduler;
 
-/// Options for [`LogDir::open`](crate::LogDir::open).
+/// Options for [`LogDir::open_replica`](crate::LogDir::open_replica).
 #[derive(Clone, Debug)]
 pub struct LogDirOptions {
     /// The I/O backend.

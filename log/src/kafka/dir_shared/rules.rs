@@ -30,7 +30,7 @@ pub(crate) struct DirRules {
 }
 
 impl DirRules {
-    /// The rules of a standalone log, and of [`LogDir::open`](crate::LogDir::open).
+    /// The rules of a standalone log, and of [`LogDir::open_replica`](crate::LogDir::open_replica).
     pub(crate) const KAFKA: DirRules = DirRules::all(false);
     /// The rules of a store, and of [`LogDir::open_embedded`](crate::LogDir::open_embedded).
     pub(crate) const EMBEDDED: DirRules = DirRules::all(true);

@@ -232,7 +232,7 @@ impl Log {
     /// # use kseg_log::broker::TransactionVersion;
     /// # use kseg_log::{Log, OpenOptions};
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let log = Log::open(std::path::Path::new("/data/orders-0"), OpenOptions::new(kseg_io_backends::open("memory")?))?;
+    /// # let log = Log::open_replica(std::path::Path::new("/data/orders-0"), OpenOptions::new(kseg_io_backends::open("memory")?))?;
     /// # let mut builder = RecordBatchBuilder::new(BatchOptions::default());
     /// # builder.append(Some(Timestamp::new(1)), None, Some(b"value"), &[])?;
     /// # let mut batch = BytesMut::new();

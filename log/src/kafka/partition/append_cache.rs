@@ -161,7 +161,8 @@ mod tests {
     #[test]
     fn cache_follows_every_change() {
         let backend = kseg_io_backends::open("memory").expect("memory is always there");
-        let log = Log::open(std::path::Path::new("/data/t-0"), OpenOptions::new(backend)).expect("a log");
+        let log =
+            Log::open_replica(std::path::Path::new("/data/t-0"), OpenOptions::new(backend)).expect("a log");
         for n in 0..4 {
             append(&log, n);
             assert!(log.inner.writer.lock().cache.is_some(), "an append leaves its copy");

@@ -100,7 +100,7 @@ pub struct OpenOptions {
     /// If the parent folder has saved settings for the topic, as a store's or a broker's does, they replace the values that equal
     /// Kafka's defaults. [`Log::config`] returns the result.
     pub config: LogConfig,
-    /// Whether recovery may be skipped. [`Log::open`] only skips it if the log's checkpoint confirms a clean close. Set this to
+    /// Whether recovery may be skipped. [`Log::open_replica`] only skips it if the log's checkpoint confirms a clean close. Set this to
     /// `false` to check every batch from `recovery_point` on in any case. Default: `true`.
     pub clean: bool,
     /// The first offset that is not known to be durable. Default: 0, which selects the stored value if `clean` is set.
@@ -184,28 +184,28 @@ impl Log {
     ///
     /// let mut options = OpenOptions::new(kseg_io_backends::open("memory")?); // "std" for files
     /// options.config.segment_bytes = 64 << 20;
-    /// let log = Log::open("/data/orders-0".as_ref(), options)?;
+    /// let log = Log::open_replica("/data/orders-0", options)?;
     /// eprint!("{}", log.load_report());
     /// assert_eq!(log.config().segment_bytes, 64 << 20);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn open(dir: &Path, options: OpenOptions) -> Result<Log> {
-        Log::open_in_mode(dir, options, RecoveryMode::default())
+    pub fn open_replica(dir: impl AsRef<Path>, options: OpenOptions) -> Result<Log> {
+        Log::open_in_mode(dir.as_ref(), options, RecoveryMode::default())
     }
 
-    /// Works like [`open`](Log::open), with another `mode` of recovery.
+    /// Works like [`open`](Log::open_replica), with another `mode` of recovery.
     pub(crate) fn open_in_mode(dir: &Path, options: OpenOptions, mode: RecoveryMode) -> Result<Log> {
         Log::load(dir, options, mode, Owner::Log, None, None)
     }
 
     /// Opens a log whose checkpoints the caller stores, as a broker does.
     ///
-    /// Unlike [`open`](Log::open), this trusts `clean`, `recovery_point` and `log_start_offset` in `options` and neither reads
+    /// Unlike [`open`](Log::open_replica), this trusts `clean`, `recovery_point` and `log_start_offset` in `options` and neither reads
     /// nor writes `kseg-state`. The caller must set `clean` to `false` unless the last [`close`](Log::close) succeeded.
     /// As in Kafka, a close leaves the `.deleted` files to the next open.
     ///
     /// # Errors
-    /// The same as [`open`](Log::open).
+    /// The same as [`open`](Log::open_replica).
     pub fn open_with_checkpoints(dir: &Path, options: OpenOptions) -> Result<Log> {
         Log::load(dir, options, RecoveryMode::default(), Owner::Caller, None, None)
     }

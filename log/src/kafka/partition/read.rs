@@ -386,7 +386,8 @@ mod tests {
     #[test]
     fn read_without_a_bound_position_returns_no_data() {
         let backend = kseg_io_backends::open("memory").expect("memory is always there");
-        let log = Log::open(std::path::Path::new("/data/t-0"), OpenOptions::new(backend)).expect("a log");
+        let log =
+            Log::open_replica(std::path::Path::new("/data/t-0"), OpenOptions::new(backend)).expect("a log");
         for n in 0..6 {
             if n == 2 || n == 4 {
                 log.roll(None).expect("a roll");

@@ -235,7 +235,8 @@ mod tests {
     #[test]
     fn roll_never_replaces_a_segment_with_data() {
         let backend = kseg_io_backends::open("memory").expect("memory is always there");
-        let log = Log::open(std::path::Path::new("/data/t-0"), OpenOptions::new(backend)).expect("a log");
+        let log =
+            Log::open_replica(std::path::Path::new("/data/t-0"), OpenOptions::new(backend)).expect("a log");
         let mut batch = RecordBatchBuilder::new(BatchOptions::default());
         batch.append(None, None, Some(b"v"), &[]).expect("a record");
         let mut bytes = bytes::BytesMut::new();

@@ -12,7 +12,7 @@ const ID: Uuid = Uuid::from_bytes([7; 16]);
 const OTHER_ID: Uuid = Uuid::from_bytes([8; 16]);
 
 fn open_manager(backend: Arc<dyn Backend>) -> LogManager {
-    LogManager::open(&["/a", "/b"].map(PathBuf::from), &LogDirOptions::new(backend)).unwrap()
+    LogManager::open_replica(&["/a", "/b"].map(PathBuf::from), &LogDirOptions::new(backend)).unwrap()
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn a_created_partition_keeps_its_retention_after_a_restart_and_a_move() {
         ..LogDirOptions::new(backend)
     };
     let open = |paths: &[&str]| {
-        LogManager::open(&Vec::from_iter(paths.iter().map(PathBuf::from)), &options).unwrap()
+        LogManager::open_replica(&Vec::from_iter(paths.iter().map(PathBuf::from)), &options).unwrap()
     };
     let manager = open(&["/a", "/b"]);
     manager.create_partition(&partition(), ID, Path::new("/a"), None).unwrap();
@@ -105,13 +105,13 @@ fn a_broker_epoch_or_an_internal_topic_does_not_stop_the_cleanup() {
     let options = LogDirOptions::new(memory());
     let config =
         LogConfig::from_pairs([("cleanup.policy", "compact,delete"), ("retention.ms", "1000")]).unwrap();
-    let dir = LogDir::open(Path::new(ROOT), options.clone()).unwrap();
+    let dir = LogDir::open_replica(Path::new(ROOT), options.clone()).unwrap();
     dir.create_partition(&partition(), ID, Some(config.clone())).unwrap();
     dir.create_partition(&TopicPartition::new("__consumer_offsets", 0), OTHER_ID, None).unwrap();
     dir.shutdown_with_broker_epoch(41).unwrap();
 
     for _ in 0..2 {
-        let dir = LogDir::open(Path::new(ROOT), options.clone()).unwrap();
+        let dir = LogDir::open_replica(Path::new(ROOT), options.clone()).unwrap();
         assert_eq!(*dir.get(&partition()).unwrap().unwrap().config(), config);
         assert_eq!((dir.broker_epoch(), dir.warnings()), (Some(41), Vec::new()));
         dir.shutdown().unwrap();
@@ -121,12 +121,12 @@ fn a_broker_epoch_or_an_internal_topic_does_not_stop_the_cleanup() {
 #[test]
 fn a_folder_that_gets_its_id_later_keeps_its_cleanup() {
     let options = LogDirOptions::new(memory());
-    let dir = LogDir::open(Path::new(ROOT), options.clone()).unwrap();
+    let dir = LogDir::open_replica(Path::new(ROOT), options.clone()).unwrap();
     let config = dir.get_or_create(&partition(), None).unwrap().config();
     dir.create_partition(&partition(), ID, None).unwrap();
     dir.shutdown().unwrap();
 
-    let dir = LogDir::open(Path::new(ROOT), options).unwrap();
+    let dir = LogDir::open_replica(Path::new(ROOT), options).unwrap();
 
     assert_eq!(dir.get(&partition()).unwrap().unwrap().config(), config);
     assert_eq!(dir.warnings(), [""; 0]);

@@ -183,7 +183,7 @@ fn recovery_keeps_no_hole_before_a_later_segment() {
 /// Returns a node whose sealed segment has two records and is not synced. The next segment has a third.
 fn with_unsynced_roll(backend: Arc<dyn Backend>, policy: &str) -> Node {
     let options = LogDirOptions { scheduler: Arc::new(Busy), ..LogDirOptions::new(backend) };
-    let dir = LogDir::open(Path::new(ROOT), options).unwrap();
+    let dir = LogDir::open_replica(Path::new(ROOT), options).unwrap();
     dir.create_topic("t", 1, [("segment.index.bytes", "1024"), ("cleanup.policy", policy)]).unwrap();
 
     let node = Node::in_dir(dir).unwrap();

@@ -26,7 +26,7 @@ impl Scheduler for Stalled {
 /// Returns a log with two flushed records of epoch 1, and one record of epoch 4.
 fn in_new_epoch(bench: &Bench) -> Log {
     let options = OpenOptions { scheduler: Arc::new(Stalled), ..bench.options() };
-    let log = Log::open(&bench.dir, options).unwrap();
+    let log = Log::open_replica(&bench.dir, options).unwrap();
     Draft::new(2).epoch(1).follow(&log).unwrap();
     log.flush(false).unwrap();
 

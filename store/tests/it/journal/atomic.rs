@@ -125,7 +125,7 @@ fn a_journal_a_topic_id_and_the_same_directory_are_required() {
         Err(Error::InvalidArgument { what }) => what.contains(reason),
         _ => false,
     };
-    let plain = LogDir::open(ROOT.as_ref(), LogDirOptions::new(crate::topics::memory())).unwrap();
+    let plain = LogDir::open_replica(ROOT, LogDirOptions::new(crate::topics::memory())).unwrap();
     let foreign = create(&plain);
     let dir = open(Arc::new(PowerLoss::new())).unwrap();
     let logs = create(&dir);

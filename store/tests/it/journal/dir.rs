@@ -33,7 +33,7 @@ fn open_sized(disk: Arc<dyn Backend>, journal_size: u64) -> Result<(LogDir, Arc<
         shutdown_threads: 1,
         ..LogDirOptions::new(disk)
     };
-    let dir = LogDir::open(ROOT.as_ref(), options)?;
+    let dir = LogDir::open_replica(ROOT, options)?;
     dir.enable_journal(journal_size);
     Ok((dir, scheduler))
 }
@@ -168,7 +168,7 @@ fn steady_commits_reach_their_segments_within_a_minute() {
     let scheduler = ManualScheduler::new(clock.clone());
     let options =
         LogDirOptions { clock, scheduler: scheduler.clone(), ..LogDirOptions::new(crate::topics::memory()) };
-    let dir = LogDir::open(ROOT.as_ref(), options).unwrap();
+    let dir = LogDir::open_replica(ROOT, options).unwrap();
     dir.enable_journal(64 << 20);
     let logs = create(&dir);
 
@@ -281,7 +281,8 @@ fn a_damaged_journal_is_refused_and_kept() {
 
 #[test]
 fn a_partition_is_not_opened_alone_before_the_replay() {
-    let error = Log::open(&path("t-0"), kseg_log::OpenOptions::new(crashed(Loss::Everything))).unwrap_err();
+    let error =
+        Log::open_replica(&path("t-0"), kseg_log::OpenOptions::new(crashed(Loss::Everything))).unwrap_err();
     assert!(error.to_string().contains("journal"), "{error}");
 }
 

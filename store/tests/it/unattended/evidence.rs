@@ -443,7 +443,7 @@ fn a_repair_keeps_a_last_batch_that_was_appended_during_a_flush() {
                 }
             }
         });
-        let dir = LogDir::open(ROOT.as_ref(), LogDirOptions::new(Arc::new(watched))).unwrap();
+        let dir = LogDir::open_replica(ROOT, LogDirOptions::new(Arc::new(watched))).unwrap();
         let log = dir.get_or_create(&TopicPartition::new("jobs", 0), None).unwrap();
 
         // The manifest gets the end offset of two batches, and the size of three.

@@ -317,7 +317,7 @@ fn a_known_consumer_reads_an_added_partition_from_its_start() {
         at_end(store, "split").partitions([0]).open().unwrap();
         at_end(store, "slow").open().unwrap();
     });
-    let dir = LogDir::open(Path::new(ROOT), LogDirOptions::new(disk.clone())).unwrap();
+    let dir = LogDir::open_replica(Path::new(ROOT), LogDirOptions::new(disk.clone())).unwrap();
     dir.add_partitions("jobs", 4).unwrap();
     dir.shutdown().unwrap();
     drop(dir);

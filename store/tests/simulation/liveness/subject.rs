@@ -53,7 +53,7 @@ fn pairs<'a>(settings: &'a [(&'static str, String)]) -> impl Iterator<Item = (&'
 fn open_dir(plan: &Plan, backend: Arc<dyn Backend>) -> Result<Owner> {
     let mut options = LogDirOptions::new(backend.clone());
     options.config.file_delete_delay_ms = plan.delete_delay.as_millis() as i64;
-    let dir = LogDir::open(Path::new(ROOT), options)?;
+    let dir = LogDir::open_replica(Path::new(ROOT), options)?;
     if let Some((_, error)) = dir.load_all(LoadOptions::default())?.failed.pop() {
         return Err(error.into());
     }

@@ -32,7 +32,7 @@ pub(super) fn entries(workload: Workload) -> Vec<Entry> {
             ]
         }
         Workload::Replay => vec![store("`Reader::next_ref`")],
-        Workload::Recover => vec![log("`Log::open`, which also rebuilds the indexes")],
+        Workload::Recover => vec![log("`Log::open_replica`, which also rebuilds the indexes")],
         _ => Vec::new(),
     }
 }
@@ -121,7 +121,7 @@ impl Adapter for BareLog {
     fn open(job: &Job, dir: &Path) -> Result<Self> {
         let backend = open_backend(job, dir)?;
         let dir = dir.join(store::PARTITION);
-        let log = Arc::new(Log::open(&dir, OpenOptions::new(backend))?);
+        let log = Arc::new(Log::open_replica(&dir, OpenOptions::new(backend))?);
         Ok(BareLog {
             log,
             file: File::open(dir.join(FIRST_SEGMENT))?,

@@ -208,7 +208,7 @@ impl Machine {
             note!("{} has a busy scheduler", self.name);
             options.scheduler = scheduler.clone();
         }
-        let dir = LogDir::open(Path::new(ROOT), options)?;
+        let dir = LogDir::open_replica(Path::new(ROOT), options)?;
         let config = LogConfig::from_pairs(self.setup.pairs())?;
         let log = dir.create_partition(&partition(), Uuid::from_bytes([7; 16]), Some(config))?;
         Ok((dir, log))

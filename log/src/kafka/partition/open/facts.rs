@@ -119,7 +119,7 @@ impl Loading<'_> {
         let rules = if log.is_unreplicated { DirRules::EMBEDDED } else { log.dir_rules() };
         let Some(reason) = judge_gap(self.mode, rules, &facts) else { return false };
 
-        // `Log::open` may have accepted the gap, unless the checkpoint shows that the batch used to end without it.
+        // `Log::open_replica` may have accepted the gap, unless the checkpoint shows that the batch used to end without it.
         let gap = offset..facts.last_batch.start;
         let end_without_gap = facts.last_batch.end.get() - (gap.end.get() - gap.start.get());
         if log.is_unreplicated && end_without_gap != self.recovery_point.get() {

@@ -121,7 +121,7 @@ impl Loading<'_> {
     fn loss_with(&self, offsets: Range<Offset>, addition: &str) -> Error {
         let cause = format!(
             "offsets {} to {} are lost{addition}; restore their segment, run `kseg repair` on this folder, or read the other records \
-             with `Log::open`",
+             with `Log::open_replica`",
             offsets.start,
             offsets.end.get() - 1
         );

@@ -58,7 +58,7 @@ pub struct LoadReport {
     pub lost_offsets: Vec<Range<Offset>>,
     /// The base offsets of sealed segments that have index files but no batches.
     pub missing_segments: BTreeSet<Offset>,
-    /// The offsets that [`Log::open`](crate::Log::open) found above the stored high watermark after a crash. The text of the
+    /// The offsets that [`Log::open_replica`](crate::Log::open_replica) found above the stored high watermark after a crash. The text of the
     /// report names them, but [`is_quiet`](Self::is_quiet) ignores them, because they are routine for a replica.
     pub uncommitted: Range<Offset>,
     /// The offset after the last intact batch that recovery truncated, if it has checked.
