@@ -24,6 +24,7 @@ mod load;
 mod manager;
 mod many_topics;
 mod messages;
+mod modes;
 mod moves;
 mod own_process;
 mod process_limits;
