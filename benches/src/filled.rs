@@ -231,7 +231,7 @@ pub(crate) fn open(backend: &Arc<dyn Backend>, dir: &Path, config: LogConfig) ->
 /// Opens a new or cleanly closed log.
 pub(crate) fn open_with(options: OpenOptions, dir: &Path) -> Result<Log, BenchError> {
     options.backend.names().create_dir_all(dir)?;
-    Ok(Log::open_with_checkpoints(dir, options)?)
+    Ok(Log::open_replica(dir, OpenOptions { caller_stores_offsets: true, ..options })?)
 }
 
 /// Returns the `.log` files in `dir`, sorted by base offset.

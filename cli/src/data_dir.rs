@@ -80,7 +80,7 @@ impl DataDir {
             kseg_journal::remove(&*backend, path)?;
             LogDir::forget_journal(&backend, path)?;
         }
-        let dir = LogDir::open_with(path, options, sources)?;
+        let dir = LogDir::open_replica(path, LogDirOptions { sources: sources.clone(), ..options })?;
         let config = dir.resolver();
         let known = KnownSources {
             is_zookeeper: config.is_zookeeper_dir(),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use kseg_format::{BatchOptions, LeaderEpoch, TopicPartition};
 use kseg_io_backends::Backend;
+use kseg_log::store_api::StoreDir;
 use kseg_log::verify::Verifier;
 use kseg_log::{LogDir, LogDirOptions, ManualClock, ManualScheduler};
 
@@ -52,7 +53,7 @@ fn correct_checksums(file: &mut [u8]) {
 
 fn open(backend: &Arc<dyn Backend>) -> kseg_log::Result<LogDir> {
     let scheduler = ManualScheduler::new(Arc::new(ManualClock::new(1000)));
-    LogDir::open_embedded(Path::new(ROOT), LogDirOptions { scheduler, ..LogDirOptions::new(backend.clone()) })
+    LogDir::open_store(Path::new(ROOT), LogDirOptions { scheduler, ..LogDirOptions::new(backend.clone()) }, false)
 }
 
 fn closed_store() -> Arc<dyn Backend> {

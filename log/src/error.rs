@@ -324,7 +324,7 @@ pub enum Error {
         cause: String,
     },
     /// The recovery of a `LogDir` found damage that a crash cannot explain, and did not truncate the log. It logs the reason. See
-    /// [`LogDir::protect_durable_records`](crate::LogDir::protect_durable_records).
+    /// [`protect_durable_records`](crate::LogDirOptions::protect_durable_records).
     #[error(
         "{path}: durable records are corrupt at position {position} (offset {offset}); nothing was truncated; \
          run `kseg repair` on the data directory to remove only the damaged batches"
@@ -377,9 +377,11 @@ pub enum Error {
         /// The work of the other call.
         work: &'static str,
     },
-    /// The log was closed without the records that a [`BatchWriter`](crate::BatchWriter) had accepted. All others are durable.
+    /// A [`BatchWriter`](crate::BatchWriter) has accepted records that it could not append, because it was dropped or the log was
+    /// closed. All others are durable.
     #[error(
-        "{dir}: the log was closed without the buffered records of a `BatchWriter`; flush each writer first"
+        "{dir}: the buffered records of a `BatchWriter` were lost when it was dropped or the log was closed; reopen the log, \
+         append them again, and flush each writer first"
     )]
     #[non_exhaustive]
     Unflushed {

@@ -3,18 +3,14 @@
 //! Each one calls the module that does the work.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use kseg_format::{Offset, Timestamp};
-use kseg_io_backends::Backend;
 
 #[cfg(doc)]
 use crate::error::Error;
 use crate::error::Result;
-use crate::kafka::config::BrokerConfig;
-use crate::kafka::dir::LogDir;
-#[cfg(doc)]
-use crate::kafka::dir::LogDirOptions;
+use crate::kafka::dir::{LogDir, LogDirOptions};
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::open::{LoadReport, OpenOptions};
 use crate::kafka::partition::read::Isolation;
@@ -24,21 +20,29 @@ use crate::kafka::standalone;
 
 /// # Everyday calls
 impl Log {
-    /// Opens or creates a log that has the only copy of its records, such as a write-ahead log, and recovers it after a crash.
+    /// Opens or creates the log in the folder `dir`, which has the only copy of its records, and recovers it after a crash.
     ///
-    /// The name of `dir` must end with a partition number, as `orders-0` does. The log excludes other writers until it is closed
-    /// or dropped. It differs from one that [`open`](Log::open_replica) returns for a replica:
+    /// The folder can have any name. The log excludes other writers until it is closed or dropped.
     ///
-    /// - Durable records are committed: the open and each flush advance the high watermark.
-    /// - Recovery truncates only what a crash can explain. For that, a roll waits for a sync.
-    /// - Only compaction leaves gaps in the offsets, so an append that would skip offsets is rejected. A truncation to the middle of
-    ///   a batch moves the log end to the start of that batch.
-    /// - The open reads the end of each segment, and fails if a segment is missing. If a crash can also explain what it finds, it
-    ///   succeeds, and the [`load_report`](Log::load_report) names the loss.
+    /// - A record is committed as soon as it is durable.
+    /// - The log knows which records were durable. If one is damaged or missing, the open or the read that reaches it fails.
+    /// - Recovery truncates only a write that a crash has interrupted.
+    /// - The offsets have no gaps, so an append that would skip offsets is rejected.
+    ///
+    /// For a log that a leader can fill again, use [`open_replica`](Log::open_replica).
     ///
     /// # Errors
-    /// Those of [`open`](Log::open_replica), [`RecoveryRefused`](crate::Error::RecoveryRefused) for damage, and
-    /// [`Lost`](crate::Error::Lost) for missing records.
+    /// Those of [`open_replica`](Log::open_replica), [`RecoveryRefused`](crate::Error::RecoveryRefused) for damage, and
+    /// [`Lost`](crate::Error::Lost) for missing records. The last two recur until the file is restored or `kseg repair` has
+    /// accepted the loss.
+    pub fn open(dir: impl AsRef<Path>) -> Result<Log> {
+        Log::open_unreplicated(dir, OpenOptions::default())
+    }
+
+    /// Works like [`open`](Log::open), with `options`.
+    ///
+    /// # Errors
+    /// Those of [`open`](Log::open).
     pub fn open_unreplicated(dir: impl AsRef<Path>, options: OpenOptions) -> Result<Log> {
         standalone::open(dir.as_ref(), options)
     }
@@ -74,7 +78,7 @@ impl Log {
 
     /// Makes all records appended so far durable. Concurrent calls share one sync.
     ///
-    /// After [`Log::open_unreplicated`] or [`LogDir::open_unreplicated`], this also commits the records, so that
+    /// Without replicas, this also commits the records, so that
     /// [`Isolation::Committed`] reads them. Records that a [`BatchWriter`](crate::BatchWriter) still buffers are not appended yet:
     /// call [its `sync`](crate::BatchWriter::sync), or `sync_async` in async code.
     ///
@@ -82,9 +86,7 @@ impl Log {
     /// Those of [`flush`](Log::flush), which is Kafka's name for this call. After a failed sync, the log rejects appends until it is
     /// reopened.
     pub fn sync(&self) -> Result<()> {
-        self.flush(false)?;
-        self.commit_synced();
-        Ok(())
+        self.flush(false)
     }
 
     /// Returns a reader of the records from `offset` on.
@@ -192,33 +194,31 @@ impl Log {
 
 /// # Opening a directory without replicas
 impl LogDir {
-    /// Opens a directory whose logs have no replicas, and makes it ready to serve clients.
+    /// Opens or creates a data directory that has the only copy of its records, and makes it ready to serve clients.
     ///
-    /// | Step | Equivalent call |
-    /// |---|---|
-    /// | Apply `config` | [`LogDirOptions::for_broker`] |
-    /// | Notice lost files, and close idle ones at the descriptor limit | [`open_embedded`](Self::open_embedded) |
-    /// | Never truncate durable records | [`protect_durable_records`](Self::protect_durable_records) |
-    /// | Share the syncs of commits, through a journal of 64 MiB | [`enable_journal`](Self::enable_journal) |
-    /// | Reject batches that decompress to more than 32 MiB | [`limit_decompression`](Self::limit_decompression) |
-    /// | Recover every log, and make its records durable and then visible | [`load_all`](Self::load_all), [`Log::flush`], [`Log::advance_high_watermark`] |
-    /// | Start retention and checkpoints | [`start_background`](Self::start_background) |
+    /// - Every log is recovered, and follows the rules of [`Log::open`].
+    /// - The directory gets a manifest of its topics, segments and journal, which reveals the loss of one of them.
+    /// - [`commit`](Self::commit) syncs any number of logs at once, through a journal.
+    /// - The tasks of [`start_background`](Self::start_background) run. Compaction needs a [cleaner](Self::set_compaction).
+    /// - Index files grow with their entries, and idle files are closed at the descriptor limit.
     ///
-    /// [`Log::sync`] and the syncs of a [`BatchWriter`](crate::BatchWriter) commit their records. After [`commit`](Self::commit) or
-    /// [`Log::flush`], call [`Log::advance_high_watermark`] yourself.
-    ///
-    /// Compaction needs a cleaner: see [`set_compaction`](Self::set_compaction). `examples/broker` in the repository is a
-    /// complete program.
+    /// `examples/broker` in the repository is a complete program.
     ///
     /// # Errors
-    /// Those of [`open`](Self::open), and that of the first log that cannot be opened or flushed. A lost
+    /// Those of [`open_replica`](Self::open_replica), and that of the first log that cannot be opened or flushed. A lost
     /// file or damage fails the call until `kseg repair` has accepted the loss, so that no offset is reused.
     /// [`Error::InvalidArgument`] for a directory of a Kafka cluster, whose newest records may be uncommitted.
-    pub fn open_unreplicated(
-        path: &Path,
-        backend: Arc<dyn Backend>,
-        config: &BrokerConfig,
-    ) -> Result<LogDir> {
-        LogDir::open_single_node(path, backend, config)
+    pub fn open(path: impl AsRef<Path>) -> Result<LogDir> {
+        LogDir::open_unreplicated(path, LogDirOptions::default())
+    }
+
+    /// Works like [`open`](Self::open), with `options`.
+    ///
+    /// # Errors
+    /// Those of [`open`](Self::open).
+    pub fn open_unreplicated(path: impl AsRef<Path>, options: LogDirOptions) -> Result<LogDir> {
+        let dir = LogDir::prepare(path.as_ref(), options, Mode::Unreplicated)?.begin()?;
+        dir.start_serving()?;
+        Ok(dir)
     }
 }

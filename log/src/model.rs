@@ -5,7 +5,6 @@
 //!
 //! In the signatures, `Builder` is `loom::model::Builder` and `JoinHandle` is `loom::thread::JoinHandle`.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,10 +61,16 @@ pub fn spawn<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> Jo
     model::spawn(body)
 }
 
-/// Opens an empty log in memory with [`open_options`]. Must be called inside a model.
+/// Opens an empty log in memory with [`open_options`], by the rules of [`Log::open`]. Must be called inside a model.
 pub fn log() -> Arc<Log> {
     let options = open_options(Arc::new(MemoryBackend::new()));
-    Arc::new(Log::open_replica(Path::new("/model-0"), options).expect("an empty in-memory log opens"))
+    Arc::new(Log::open_unreplicated("/model-0", options).expect("an empty in-memory log opens"))
+}
+
+/// Works like [`log`], by the rules of [`Log::open_replica`].
+pub fn replica() -> Arc<Log> {
+    let options = open_options(Arc::new(MemoryBackend::new()));
+    Arc::new(Log::open_replica("/model-0", options).expect("an empty in-memory log opens"))
 }
 
 /// Returns options with 48-byte indexes, a [`ManualClock`] and a [`ManualScheduler`].

@@ -32,7 +32,10 @@ fn memory() -> Arc<dyn Backend> {
 fn log_on(backend: Arc<dyn Backend>) -> Arc<Log> {
     let mut options = model::open_options(backend);
     options.config.index_interval_bytes = 0;
-    Arc::new(Log::open_with_checkpoints(Path::new("/t-0"), options).expect("a log"))
+    Arc::new(
+        Log::open_replica(Path::new("/t-0"), OpenOptions { caller_stores_offsets: true, ..options })
+            .expect("a log"),
+    )
 }
 
 fn batch(base: i64) -> Bytes {
@@ -467,8 +470,8 @@ fn a_close_wakes_waiting_readers_and_hides_no_commit() {
 
 /// Returns a directory with a journal, and a log with one journalled record.
 fn journalled() -> (Arc<LogDir>, Arc<Log>) {
-    let dir = LogDir::open_replica(Path::new("/d"), model::dir_options(memory())).expect("a directory");
-    dir.enable_journal(1 << 20);
+    let options = LogDirOptions { journal_bytes: Some(1 << 20), ..model::dir_options(memory()) };
+    let dir = LogDir::open_replica("/d", options).expect("a directory");
     dir.create_topic("t", 1, []).expect("a topic");
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
     append(&log, 0);
@@ -657,10 +660,10 @@ impl Resuming {
         let options =
             LogDirOptions { clock, scheduler: scheduler.clone(), ..model::dir_options(backend.clone()) };
 
-        let dir = LogDir::open_replica(Path::new("/d"), options).expect("a directory");
+        let dir = LogDir::open_replica("/d", LogDirOptions { recovery_bytes: 4096, ..options })
+            .expect("a directory");
         dir.create_topic("t", 1, []).expect("a topic");
         let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
-        dir.enable_resume_points(4096);
         (0..2).for_each(|base| append(&log, base));
         Resuming { backend, scheduler, dir: Arc::new(dir), log }
     }

@@ -117,7 +117,7 @@ impl Recovery {
     fn recover(&self) -> Result<Log, BenchError> {
         let mut options = OpenOptions::new(self.backend.clone());
         options.clean = false;
-        Ok(Log::open_with_checkpoints(&self.log.dir, options)?)
+        Ok(Log::open_replica(&self.log.dir, OpenOptions { caller_stores_offsets: true, ..options })?)
     }
 }
 

@@ -48,7 +48,7 @@ impl LogPartition {
         options.config.max_message_bytes = i32::MAX;
         options.config.segment_ms = i64::MAX;
         Ok(LogPartition {
-            log: Log::open_with_checkpoints(dir, options)?,
+            log: Log::open_replica(dir, OpenOptions { caller_stores_offsets: true, ..options })?,
             follower: replay.then(Mutex::default),
         })
     }

@@ -32,8 +32,9 @@ fn options() -> LogDirOptions {
 /// Opens `live` with two partitions. Offsets 0 to 9 are synced, with a roll at 5. Offsets 10 to 14 have one frame each.
 fn running() -> (Fixture, LogDir) {
     let f = Fixture::new();
-    let dir = LogDir::open_replica(&f.path("live"), options()).unwrap();
-    dir.enable_journal(8 << 20);
+    let dir =
+        LogDir::open_replica(&f.path("live"), LogDirOptions { journal_bytes: Some(8 << 20), ..options() })
+            .unwrap();
     dir.create_topic("t", 2, [("retention.ms", "-1")]).unwrap();
     let logs = [0, 1].map(|n| dir.get_or_create(&TopicPartition::new("t", n), None).unwrap());
     for offset in 0..15 {

@@ -21,7 +21,7 @@ use clap::Parser;
 use kseg_cleaner::{Manager, ManagerOptions};
 use kseg_log::config::BrokerConfig;
 use kseg_log::runtime::SystemClock;
-use kseg_log::{LogDir, kseg_io_backends};
+use kseg_log::{LogDirOptions, LogDir, kseg_io_backends};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tracing_subscriber::filter::LevelFilter;
@@ -41,7 +41,7 @@ fn main() -> Result<()> {
     let interval = options.cleanup_interval_ms.to_string();
     let keys = ["log.initial.task.delay.ms", "log.retention.check.interval.ms"];
     let config = BrokerConfig::from_pairs(keys.map(|key| (key, interval.as_str())))?;
-    let dir = LogDir::open_unreplicated(&options.dir, backend.clone(), &config)?;
+    let dir = LogDir::open_unreplicated(&options.dir, LogDirOptions::new(backend.clone()).for_broker(&config))?;
 
     let broker = Arc::new(Broker { dir, address: listener.local_addr()? });
     options.topics.iter().try_for_each(|topic| broker.configure_topic(topic))?;

@@ -31,11 +31,13 @@ const CONFIG: [(&str, &str); 4] = [
 
 /// Opens a directory for any number of groups. Their concurrent flushes share one sync.
 pub fn open_dir(path: &Path, backend: Arc<dyn Backend>) -> kseg_log::Result<Arc<LogDir>> {
-    let dir = LogDir::open_replica(path, LogDirOptions::new(backend))?;
-    // By default, recovery truncates a log at a damaged batch, even if it was acknowledged.
-    dir.protect_durable_records();
-    dir.enable_journal(64 << 20);
-    Ok(Arc::new(dir))
+    let options = LogDirOptions {
+        // Otherwise, a replica's recovery truncates at a damaged batch, even if it was acknowledged.
+        protect_durable_records: true,
+        journal_bytes: Some(64 << 20),
+        ..LogDirOptions::new(backend)
+    };
+    Ok(Arc::new(LogDir::open_replica(path, options)?))
 }
 
 pub(crate) struct Group {

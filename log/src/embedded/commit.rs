@@ -54,7 +54,7 @@ impl Buffered for &mut BatchWriter {
 /// Nothing else may append to a log while a commit has batches for it.
 #[derive(Debug)]
 pub struct Commit<'l, B> {
-    log: &'l Log,
+    pub(super) log: &'l Log,
     /// The plain batches, followed by those of a transaction.
     batches: Vec<B>,
     /// The index of the transaction's first batch, if the log takes part in one.

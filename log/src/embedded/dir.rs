@@ -30,9 +30,9 @@ pub(crate) struct DirStore {
     was_live_copy: bool,
     /// Whether the manifest stands for the folders of partitions until they are opened.
     pub(super) trusts_folders: bool,
-    /// Set by `enable_journal`.
+    /// Disabled unless the options give it a size.
     pub(crate) journal: Arc<SharedJournal>,
-    /// Set by `enable_resume_points`, or else 0. Held while the points are saved.
+    /// The limit on the work of a recovery, or else 0. Held while the points are saved.
     resume_size: Mutex<u64>,
     /// The partitions that need no recovery, and have not been opened.
     pub(super) untouched: Mutex<BTreeSet<TopicPartition>>,

@@ -31,7 +31,7 @@ use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::Marks;
 use crate::kafka::partition::open::OpenOptions;
-use crate::kafka::partition::{Inner, Log};
+use crate::kafka::partition::{Inner, Log, Writer};
 use crate::sync::MutexGuard;
 
 pub(crate) use super::dir::DirStore;
@@ -81,8 +81,8 @@ pub(crate) fn after_flush(log: &Inner, end: Offset, begun: &Marks) {
 // Retention, compaction and truncation
 
 /// Flushes the records that are durable only in the journal.
-pub(crate) fn before_raising_start(log: &Inner) -> Result<()> {
-    log.flush_journalled()
+pub(crate) fn before_raising_start(log: &Inner, writer: &mut Writer) -> Result<()> {
+    log.flush_journalled(Some(writer))
 }
 
 /// Records the new log start offset in the claim.
@@ -212,6 +212,19 @@ pub(crate) fn before_removing_marker(dir: &DirInner) -> Result<()> {
 pub(crate) fn replay_journal(dir: &mut DirInner, repair: Option<RepairLog<'_>>) -> Result<()> {
     dir.store.journal_losses = dir.replay_journal(repair)?;
     Ok(())
+}
+
+/// Starts the journal and the resume points, if the options ask for them.
+pub(crate) fn after_opening(dir: &Arc<DirInner>) {
+    if let Some(bytes @ 1..) = dir.options.journal_bytes {
+        dir.store.journal.enable(bytes);
+    }
+    dir.start_resume_points(dir.options.recovery_bytes);
+}
+
+/// Counts the recovered bytes towards the next resume points.
+pub(crate) fn after_loading_all(dir: &Arc<DirInner>) {
+    dir.count_recovered();
 }
 
 // Topics and partitions

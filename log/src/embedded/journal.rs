@@ -242,7 +242,7 @@ impl DirJournal for SharedJournal {
         // Without an id, the log had chunks only in the journal that was replayed.
         let Some(topic_id) = *log.store.journal.topic_id.lock() else { return Ok(true) };
 
-        log.track_health(log.flush_journalled())?;
+        log.track_health(log.flush_journalled(None))?;
         log.settle_durable();
 
         let release = Chunk::release((topic_id, log.partition.partition));

@@ -97,9 +97,18 @@ pub trait StoreDir {
     /// Records that this directory is no longer a copy whose files may be from different moments.
     fn note_identity(&self) -> Result<()>;
 
-    /// Works like [`LogDir::open_embedded`]. With `accept_loss`, it replays a damaged journal and the records after a gap
-    /// as a repair does.
+    /// Opens a store's directory, whose logs are opened on demand and whose commits make records visible. With `accept_loss`,
+    /// it truncates at damage, and replays a damaged journal and the records after a gap as a repair does.
     fn open_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir>;
+
+    /// Opens any program's directory for maintenance. Its logs are opened on demand, and no recovery truncates durable records.
+    ///
+    /// The directory gets a manifest, unless it is a broker's or has standalone logs. As in a replica's directory, the caller
+    /// moves the high watermarks.
+    fn open_for_tool(path: &Path, options: LogDirOptions) -> Result<LogDir>;
+
+    /// Works like [`LogDirOptions::recovery_bytes`] from now on. Call it after the logs are loaded.
+    fn start_resume_points(&self, bytes: u64);
 
     /// Withdraws the manifest's claim to the journal in `root`, for a caller that hides the journal in an overlay.
     fn forget_journal(backend: &Arc<dyn Backend>, root: &Path) -> Result<()>;
@@ -267,6 +276,14 @@ impl StoreDir for LogDir {
 
     fn open_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {
         LogDir::open_for_store(path, options, accept_loss, None, None)
+    }
+
+    fn open_for_tool(path: &Path, options: LogDirOptions) -> Result<LogDir> {
+        LogDir::open_protected(path, options)
+    }
+
+    fn start_resume_points(&self, bytes: u64) {
+        self.inner.start_resume_points(bytes);
     }
 
     fn forget_journal(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {

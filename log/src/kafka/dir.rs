@@ -74,7 +74,7 @@ use crate::kafka::partition::{DirLock, Log};
 use crate::runtime::active_calls::ActiveCalls;
 pub(crate) use crate::runtime::active_calls::CallGuard;
 use crate::runtime::background_error::BackgroundErrors;
-use crate::sync::{AtomicBool, Mutex, note_drop};
+use crate::sync::{AtomicBool, AtomicU64, Mutex, note_drop};
 
 const LOCK: &str = ".lock";
 
@@ -89,15 +89,12 @@ const MARKER_SIZE_MAX: u64 = 64 * 1024;
 ///
 /// | To | Call |
 /// |---|---|
-/// | Open a directory | [`open`](Self::open) |
-/// | Open a broker's directory with its configuration | [`open_with`](Self::open_with) |
-/// | Open the directory of a single node that serves clients | [`open_unreplicated`](Self::open_unreplicated) |
-/// | Open a directory by the rules of `kseg-store` | [`open_embedded`](Self::open_embedded) |
+/// | Open a directory that has the only copy of its records | [`open`](Self::open), or [`open_unreplicated`](Self::open_unreplicated) with options |
+/// | Open the directory of a replica or of a Kafka broker | [`open_replica`](Self::open_replica) |
 /// | Append | A [call of the log](Log#choosing-a-call) from [`get_or_create`](Self::get_or_create) |
 /// | Make appends to many logs durable with one sync | [`commit`](Self::commit) or [`commit_async`](Self::commit_async) |
 /// | Append to many logs, all or nothing | [`commit_atomically`](Self::commit_atomically) |
-/// | Remove the records from an offset on | [`truncate_exactly_to`](Self::truncate_exactly_to) |
-/// | Remove whole batches, as a Kafka follower does | [`truncate_to`](Self::truncate_to) |
+/// | Remove the records from an offset on | [`truncate_to`](Self::truncate_to), or [`truncate_exactly_to`](Self::truncate_exactly_to) for a replica |
 /// | Remove everything, and continue at any offset | [`truncate_fully_and_start_at`](Self::truncate_fully_and_start_at) |
 /// | Delete the records before an offset, and free their space | [`purge_before`](Self::purge_before) |
 ///
@@ -106,29 +103,19 @@ const MARKER_SIZE_MAX: u64 = 64 * 1024;
 /// # Examples
 ///
 /// ```rust
-/// use std::path::Path;
-/// use std::sync::Arc;
-/// use kseg_log::append::WriterOptions;
-/// use kseg_log::config::BrokerConfig;
-/// use kseg_log::directory::{LoadOptions, TopicPartition};
-/// use kseg_log::{BatchWriter, LogDir, LogDirOptions};
+/// use kseg_log::directory::TopicPartition;
+/// use kseg_log::{LogDir, LogDirOptions};
 ///
 /// fn main() -> Result<(), Box<dyn std::error::Error>> {
-///     let backend = kseg_io_backends::open("memory")?;
-///     backend.names().create_dir_all(Path::new("/data"))?;
-///     let dir = LogDir::open_replica(Path::new("/data"), LogDirOptions::new(backend))?;
-///     dir.load_all(LoadOptions::default())?; // opens and recovers logs in parallel
-///     dir.start_background(&BrokerConfig::default()); // retention, flushes, checkpoints, on a thread
-///
+///     // This recovers the logs, and starts retention and checkpoints. `LogDir::open("data")` does so on real files.
+///     let dir = LogDir::open_unreplicated("/data", LogDirOptions::new(kseg_io_backends::open("memory")?))?;
 ///     if !dir.topics()?.contains_key("orders") {
 ///         dir.create_topic("orders", 3, [("retention.ms", "86400000")])?;
 ///     }
+///
 ///     let log = dir.get_or_create(&TopicPartition::new("orders", 0), None)?;
-///     log.advance_high_watermark(log.log_end_offset()); // commit recovered records
-///     let mut writer = BatchWriter::new(Arc::clone(&log), WriterOptions::default());
-///     writer.append(None, Some(b"key"), Some(b"value"), &[])?;
-///     writer.flush()?;
-///     log.advance_high_watermark(log.log_end_offset());
+///     log.append_record(Some(b"key"), Some(b"value"))?;
+///     log.sync()?; // the record is durable and committed
 ///     dir.shutdown()?; // flushes, and writes the clean shutdown marker
 ///     Ok(())
 /// }
@@ -155,8 +142,8 @@ pub(crate) struct DirInner {
     pub(crate) config: Mutex<ConfigResolver>,
     /// Whether the directory belonged to a broker when it was opened. Housekeeping is then left to the broker.
     pub(crate) is_broker_dir: bool,
-    /// Whether the directory was opened with [`LogDir::open_embedded`].
-    pub(crate) embedded: bool,
+    /// Counts the starts of the periodic tasks, each of which ends the earlier ones. Relaxed: the scheduler orders it.
+    background_run: AtomicU64,
     /// Whether the directory had a copy from an interrupted move when it was opened.
     found_futures: bool,
     warnings: Mutex<BTreeSet<String>>,
@@ -262,6 +249,11 @@ impl Drop for LogDir {
 }
 
 impl DirInner {
+    /// Returns whether the directory is a store's or has no replicas. It may then have thousands of topics.
+    pub(crate) fn is_embedded(&self) -> bool {
+        self.shared.settings.mode.is_only_copy()
+    }
+
     /// Registers a call that a shutdown must wait for. Fails once a shutdown has started, unless the call is
     /// nested.
     pub(crate) fn enter(&self) -> Result<CallGuard<'_>> {

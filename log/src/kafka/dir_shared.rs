@@ -2,6 +2,7 @@
 
 pub(crate) mod counters;
 pub(crate) mod health;
+pub(crate) mod mode;
 pub(crate) mod policy;
 pub(crate) mod pressure;
 mod rolls;

@@ -1,6 +1,7 @@
 //! Partition placement and failure handling across several data directories.
 
 mod duplicates;
+mod lost_dir;
 mod move_partition;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,11 +16,12 @@ use tracing::warn;
 use self::move_partition::Moves;
 use crate::error::{Error, Result, TopicProblem};
 use crate::kafka::config::topics_file::{TOPICS, Topic, problem};
-use crate::kafka::config::{BrokerConfig, ConfigSources, LogConfig};
+use crate::kafka::config::{BrokerConfig, LogConfig};
 use crate::kafka::dir::{
     CallGuard, Compaction, DirMetrics, LoadOptions, LoadSummary, LockedDir, LogDir, LogDirOptions, Metrics,
     ShutdownReport,
 };
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::Log;
 use crate::order;
 use crate::sync::{Mutex, for_each};
@@ -73,7 +75,29 @@ impl From<DirStatus> for DirMetrics {
 }
 
 impl LogManager {
-    /// Opens the data directories at `paths`, creating them if necessary.
+    /// Opens data directories that have the only copy of their records, with the default options.
+    ///
+    /// # Errors
+    /// Those of [`open_unreplicated`](Self::open_unreplicated).
+    pub fn open(paths: &[impl AsRef<Path>]) -> Result<LogManager> {
+        LogManager::open_unreplicated(paths, &LogDirOptions::default())
+    }
+
+    /// Opens data directories that have the only copy of their records. Each is opened as by [`LogDir::open_unreplicated`].
+    ///
+    /// # Errors
+    /// Those of that call for any directory, and those of [`open_replica`](Self::open_replica). [`Error::Lost`] if a directory is
+    /// empty, as when its disk is not mounted, and the others have a topic that lacks a partition.
+    pub fn open_unreplicated(paths: &[impl AsRef<Path>], options: &LogDirOptions) -> Result<LogManager> {
+        let paths = Vec::from_iter(paths.iter().map(|path| path.as_ref().to_owned()));
+        let manager = LogManager::open_in(Mode::Unreplicated, &paths, options)?;
+
+        manager.live().try_for_each(LogDir::start_serving)?;
+        Ok(manager)
+    }
+
+    /// Opens the data directories of a replica at `paths`, creating them if necessary. Each is opened as by
+    /// [`LogDir::open_replica`]. A metadata log in one directory is used for all directories of the same cluster.
     ///
     /// A directory that fails with a file system error starts offline. See [`dirs`](Self::dirs).
     ///
@@ -90,19 +114,10 @@ impl LogManager {
     ///
     /// If no directory can be opened, returns the first error.
     pub fn open_replica(paths: &[PathBuf], options: &LogDirOptions) -> Result<LogManager> {
-        LogManager::open_with(paths, options, &ConfigSources::default())
+        LogManager::open_in(Mode::Replica, paths, options)
     }
 
-    /// Opens the directories like [`open`](Self::open), with additional sources of topic configuration.
-    /// A metadata log in one directory is used for all directories of the same cluster.
-    ///
-    /// # Errors
-    /// Those of [`open`](Self::open) and [`LogDir::open_with`].
-    pub fn open_with(
-        paths: &[PathBuf],
-        options: &LogDirOptions,
-        sources: &ConfigSources,
-    ) -> Result<LogManager> {
+    fn open_in(mode: Mode, paths: &[PathBuf], options: &LogDirOptions) -> Result<LogManager> {
         let mut found: Vec<(PathBuf, Result<LockedDir, String>)> = Vec::new();
         let mut first = None;
         let mut cause_of = |error: Error| {
@@ -117,8 +132,10 @@ impl LogManager {
                 let what = format!("{}: the data directory is given twice", path.display());
                 return Err(Error::InvalidArgument { what });
             }
-            let prepared = match LogDir::prepare(&path, options.clone(), sources) {
+            let prepared = match LogDir::prepare(&path, options.clone(), mode) {
                 Ok(prepared) => Ok(prepared),
+                // Its partitions would start again in another directory.
+                Err(error) if mode.is_only_copy() => return Err(error),
                 Err(Error::Io(error)) if error.is_resource_limit() => return Err(error.into()),
                 Err(error @ (Error::Io(_) | Error::NotADirectory { .. })) => Err(cause_of(error)),
                 Err(error) => return Err(error),
@@ -126,6 +143,10 @@ impl LogManager {
             found.push((path, prepared));
         }
         one_id_for_each(&found)?;
+        if mode.is_only_copy() {
+            let dirs = Vec::from_iter(found.iter().filter_map(|(_, dir)| dir.as_ref().ok()));
+            lost_dir::check(&dirs)?;
+        }
         let configs = || found.iter().filter_map(|(_, dir)| dir.as_ref().ok()).map(LockedDir::config);
         for source in configs() {
             let source = source.lock().clone();
@@ -134,6 +155,7 @@ impl LogManager {
         let mut dirs = Vec::new();
         for (path, prepared) in found {
             let dir = match prepared.map(LockedDir::begin) {
+                Ok(Err(error)) if mode.is_only_copy() => return Err(error),
                 Ok(Err(Error::Io(error))) if error.is_resource_limit() => return Err(error.into()),
                 begun => begun.and_then(|dir| dir.map_err(&mut cause_of)),
             };

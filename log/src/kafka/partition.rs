@@ -21,7 +21,7 @@ pub(crate) mod deletion;
 mod epochs;
 pub(crate) mod retention;
 mod roll;
-mod truncate;
+pub(crate) mod truncate;
 
 mod aborts;
 mod append_cache;
@@ -72,6 +72,7 @@ use crate::embedded::hooks;
 use crate::error::{Error, Result, is_lease_ended};
 use crate::kafka::config::LogConfig;
 use crate::kafka::dir_shared::DirShared;
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::pressure::PressureGauge;
 use crate::kafka::dir_shared::rules::DirRules;
 use crate::kafka::leader_epoch::LeaderEpochCache;
@@ -105,20 +106,19 @@ use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock, Thr
 /// An append writes its records to the file, and [`sync`](Log::sync) makes them durable. A failed sync *fences* the log: it
 /// rejects all changes until it is reopened.
 ///
-/// Most programs need only the ten [everyday calls](#everyday-calls), which come first. The [first page](crate) has an example.
+/// Most programs need only the [everyday calls](#everyday-calls), which come first. The [first page](crate) has an example.
 /// The other methods serve a broker or a replica:
 ///
 /// | To | Call |
 /// |---|---|
-/// | Open one replica of a partition | [`open`](Log::open_replica), or [`open_with_checkpoints`](Log::open_with_checkpoints) if you store its offsets |
+/// | Open one replica of a partition | [`open_replica`](Log::open_replica) |
 /// | Read next to another writer | [`open_read_only`](Log::open_read_only) |
 /// | Serve raw batches | [`read`](Log::read) |
 /// | Append a batch from a Kafka producer | [`append_from_client`](Log::append_from_client) |
 /// | Append a batch with your own epoch and origin | [`append_as_leader`](Log::append_as_leader), or [`append_as_leader_in`](Log::append_as_leader_in) for a transaction |
 /// | Append batches that have their offsets | [`append_as_follower`](Log::append_as_follower) |
 /// | Append either, and wait for a shared sync | [`append_as_leader_durable`](Log::append_as_leader_durable), [`append_as_follower_durable`](Log::append_as_follower_durable) |
-/// | Remove the records from an offset on | [`truncate_exactly_to`](Log::truncate_exactly_to) |
-/// | Remove whole batches, as a Kafka follower does | [`truncate_to`](Log::truncate_to) |
+/// | Remove the records from an offset on | [`truncate_to`](Log::truncate_to), or [`truncate_exactly_to`](Log::truncate_exactly_to) for a replica |
 /// | Remove everything, and continue at any offset | [`truncate_fully_and_start_at`](Log::truncate_fully_and_start_at) |
 /// | Delete the records before an offset | [`delete_records_before_durable`](Log::delete_records_before_durable) |
 ///
@@ -218,8 +218,9 @@ pub(crate) struct Inner {
     pub(crate) pressure: Arc<PressureGauge>,
     /// The state of the data directory, or `None` for a standalone log.
     pub(crate) shared: Option<Arc<DirShared>>,
-    /// Whether [`Log::open_unreplicated`] has opened it.
-    is_unreplicated: bool,
+    pub(crate) mode: Mode,
+    /// The largest decompressed size of a batch in a leader's append.
+    decompressed_limit: usize,
     /// Whether it is a store's log, whose backend has a reserve for a full disk.
     has_reserve: bool,
     /// Present if the log has its own checkpoint file. It is locked before `marks`.
@@ -259,8 +260,6 @@ pub(crate) struct Writer {
     pub(crate) has_stale_epoch_file: bool,
     /// The base offset that an append has requested for the latest roll.
     pub(crate) rolled_for_append: Option<Offset>,
-    /// See [`Log::limit_decompression`].
-    pub(crate) decompressed_limit: Option<usize>,
 }
 
 impl Inner {
@@ -312,12 +311,12 @@ impl Inner {
     }
 
     fn syncs_before_roll(&self) -> bool {
-        self.is_unreplicated || self.shared.as_ref().is_some_and(|dir| dir.settings.syncs_before_roll())
+        self.mode.is_only_copy() || self.shared.as_ref().is_some_and(|dir| dir.settings.syncs_before_roll())
     }
 
-    /// Returns whether the log is in a directory from [`LogDir::open_unreplicated`](crate::LogDir::open_unreplicated).
-    fn is_on_single_node(&self) -> bool {
-        self.shared.as_ref().is_some_and(|dir| dir.settings.is_single_node())
+    /// Returns whether the log has neither replicas nor a data directory, so that it must notice its own losses.
+    fn is_alone(&self) -> bool {
+        self.mode == Mode::Unreplicated && self.shared.is_none()
     }
 
     /// Reports an error in `result` to the data directory, which may go offline.

@@ -155,6 +155,16 @@ pub fn topic_names_collide(one: &str, other: &str) -> bool {
     one.len() == other.len() && one.bytes().map(fold).eq(other.bytes().map(fold))
 }
 
+/// Returns the partition of a standalone log whose folder `name` is not that of a partition.
+///
+/// The topic is valid in Kafka's checkpoint files. Its checksum keeps `events` apart from `events-0` there.
+pub(crate) fn standalone_partition(name: &std::ffi::OsStr) -> TopicPartition {
+    let bytes = name.as_encoded_bytes();
+    let legible =
+        bytes.iter().take(200).map(|&byte| if byte.is_ascii_alphanumeric() { char::from(byte) } else { '-' });
+    TopicPartition::new(format!("{}.{:08x}", String::from_iter(legible), crc32c::crc32c(bytes)), 0)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -199,7 +199,11 @@ fn periodic_tasks_do_not_wait_for_the_removal_of_a_partition() {
         log_flush_offset_checkpoint_interval_ms: 5,
         ..BrokerConfig::default()
     };
-    let dir = LogDir::open_unreplicated(Path::new("/data"), backend.clone(), &broker).unwrap();
+    let dir = LogDir::open_unreplicated(
+        Path::new("/data"),
+        LogDirOptions::new(backend.clone()).for_broker(&broker),
+    )
+    .unwrap();
     dir.create_topic("old", 1, []).unwrap();
     dir.create_topic("t", 1, [("flush.ms", "5")]).unwrap();
     dir.delete_topic("old").unwrap();

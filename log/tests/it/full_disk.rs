@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use kseg_format::{LeaderEpoch, Offset, Origin, Uuid};
 use kseg_io_backends::{Backend, BackendSpec, Call, Faulty, Loss, PowerLoss};
 use kseg_log::config::BrokerConfig;
-use kseg_log::{Log, LogDir, Result};
+use kseg_log::{Log, LogDir, LogDirOptions, Result};
 use kseg_segment::{RollingLog, SegmentConfig};
 
 use crate::own_process::passed_in_own_process;
@@ -221,7 +221,11 @@ impl Opened {
             Opener::Dir => LogDir::open_replica(&root, options(&bench)).unwrap(),
             Opener::UnreplicatedDir => {
                 let config = BrokerConfig { topic_defaults: bench.config.clone(), ..BrokerConfig::default() };
-                LogDir::open_unreplicated(&root, bench.backend.clone(), &config).unwrap()
+                LogDir::open_unreplicated(
+                    &root,
+                    LogDirOptions::new(bench.backend.clone()).for_broker(&config),
+                )
+                .unwrap()
             }
         };
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use kseg_format::{PartitionMetadata, Uuid, testing};
 use kseg_log::{
     BrokerConfig, CleanupPolicy, ConfigOrigin, ConfigResolver, ConfigSources, LoadOptions, Log, LogConfig,
-    LogDir, LogManager, TopicPartition,
+    LogDir, LogDirOptions, LogManager, TopicPartition,
 };
 
 use crate::support::*;
@@ -30,7 +30,9 @@ fn open(bench: &Bench) -> LogDir {
 }
 
 fn open_with(bench: &Bench, sources: &ConfigSources) -> LogDir {
-    let dir = LogDir::open_with(Path::new(DATA), options(bench), sources).unwrap();
+    let dir =
+        LogDir::open_replica(Path::new(DATA), LogDirOptions { sources: sources.clone(), ..options(bench) })
+            .unwrap();
     assert!(dir.load_all(LoadOptions::default()).unwrap().failed.is_empty());
     dir
 }
@@ -219,7 +221,11 @@ fn a_metadata_log_serves_all_directories_of_a_manager() {
     let bench = broker();
     format_for(&bench, "/disk1", "a");
     write_metadata(&bench, "/disk1", &[(TOPIC, "t", "retention.ms", "77")]);
-    let logs = LogManager::open_with(&paths(2), &options(&bench), &server_properties(&bench, "")).unwrap();
+    let logs = LogManager::open_replica(
+        &paths(2),
+        &LogDirOptions { sources: server_properties(&bench, ""), ..options(&bench) },
+    )
+    .unwrap();
     assert_eq!(logs.get(&partition()).unwrap().unwrap().config().retention_ms, 77);
 }
 

@@ -824,7 +824,7 @@ fn delete_topic_reports_a_failed_directory_listing() {
 fn delete_topic_removes_the_unopened_folders_after_a_gap() {
     for gap in 0..4 {
         let bench = Bench::new(&[]);
-        let dir = LogDir::open_embedded(Path::new("/disk0"), options(&bench)).expect("open");
+        let dir = LogDir::open_unreplicated("/disk0", options(&bench)).expect("open");
         dir.create_topic("t", 4, []).expect("a topic");
         assert!(dir.delete(&p(gap)).expect("deleted"));
 

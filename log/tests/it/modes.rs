@@ -1,10 +1,9 @@
 //! The rules in which the ways to open a log differ.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_log::{BrokerConfig, Log, LogDir, Result};
+use kseg_log::{Log, LogDir, LogDirOptions, Result};
 
 use crate::support::*;
 
@@ -31,17 +30,12 @@ impl Open {
         let dir = match self {
             Open::Log => return Log::open_unreplicated(DIR, bench.options()).map(lone),
             Open::ReplicaLog => return Log::open_replica(DIR, bench.options()).map(lone),
-            Open::Dir => LogDir::open_unreplicated(
-                Path::new("/data"),
-                bench.backend.clone(),
-                &BrokerConfig::default(),
-            )?,
+            Open::Dir => LogDir::open_unreplicated("/data", options(bench))?,
             Open::ReplicaDir => LogDir::open_replica("/data", options(bench))?,
-            Open::ProtectedReplicaDir => {
-                let dir = LogDir::open_replica("/data", options(bench))?;
-                dir.protect_durable_records();
-                dir
-            }
+            Open::ProtectedReplicaDir => LogDir::open_replica(
+                "/data",
+                LogDirOptions { protect_durable_records: true, ..options(bench) },
+            )?,
         };
         if dir.topics()?.is_empty() {
             dir.create_topic("t", 1, [("retention.ms", "-1")])?;
@@ -78,9 +72,9 @@ fn without_replicas_every_durable_call_commits() {
 
     assert_eq!(committed_after(|_| ()), [0; 5]);
     assert_eq!(committed_after(|opened| opened.log.sync().unwrap()), [20, 0, 20, 0, 0]);
-    assert_eq!(committed_after(|opened| opened.log.flush(false).unwrap()), [20, 0, 0, 0, 0]);
-    assert_eq!(committed_after(|opened| opened.log.durability().unwrap().wait().unwrap()), [20, 0, 0, 0, 0]);
-    assert_eq!(committed_after(commit), [20, 0, 0, 0, 0]);
+    assert_eq!(committed_after(|opened| opened.log.flush(false).unwrap()), [20, 0, 20, 0, 0]);
+    assert_eq!(committed_after(|opened| opened.log.durability().unwrap().wait().unwrap()), [20, 0, 20, 0, 0]);
+    assert_eq!(committed_after(commit), [20, 0, 20, 0, 0]);
 }
 
 #[test]
@@ -90,14 +84,14 @@ fn without_replicas_a_truncation_keeps_the_earlier_records() {
         spans(&opened.log, 0).last().unwrap().1
     });
 
-    assert_eq!(last_stored, [9, 9, 9, 9, 9]);
+    assert_eq!(last_stored, [11, 9, 11, 9, 9]);
 }
 
 #[test]
 fn only_a_replica_accepts_a_gap() {
     let is_accepted = for_each_open(|_, _, opened| follow(&opened.log, 25, 26).is_ok());
 
-    assert_eq!(is_accepted, [false, true, true, true, true]);
+    assert_eq!(is_accepted, [false, true, false, true, true]);
 }
 
 #[test]

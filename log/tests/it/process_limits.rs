@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Call, Fault, Faulty, open};
-use kseg_log::{Isolation, LoadOptions, Log, LogDir, LogDirOptions, Result, TopicPartition};
+use kseg_log::{Isolation, LoadOptions, Log, LogDir, LogDirOptions, OpenOptions, Result, TopicPartition};
 
 use crate::own_process::with_descriptors;
 use crate::real_files;
@@ -242,7 +242,8 @@ fn segments_can_outnumber_the_descriptors_tenfold() {
         }
         log.abandon();
         let from_zero = kseg_log::OpenOptions { clean: false, ..bench.options() };
-        let log = Log::open_with_checkpoints(&bench.dir, from_zero).expect("a log");
+        let log = Log::open_replica(&bench.dir, OpenOptions { caller_stores_offsets: true, ..from_zero })
+            .expect("a log");
         assert_eq!(
             (log.load_report().recovered.len(), log.load_report().cuts.len()),
             (count as usize + 1, 0)

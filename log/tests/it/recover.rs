@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kseg_format::{Batches, LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered, Moment, Watched};
-use kseg_log::{CutReason, Isolation, Log, LogDir, TopicPartition};
+use kseg_log::{CutReason, Isolation, Log, LogDir, OpenOptions, TopicPartition};
 
 use crate::support::*;
 
@@ -463,7 +463,8 @@ fn recovery_syncs_one_snapshot_and_keeps_the_epoch_file() {
         }
         metered.reset();
         let options = kseg_log::OpenOptions { clean: false, ..bench.options() };
-        let log = Log::open_with_checkpoints(&bench.dir, options).expect("a log");
+        let log = Log::open_replica(&bench.dir, OpenOptions { caller_stores_offsets: true, ..options })
+            .expect("a log");
         assert_eq!(log.log_end_offset().get(), 30);
         assert_eq!(snapshots(&bench), [10, 20, 30]);
         // One sync for all segments; those of a roll are its own.

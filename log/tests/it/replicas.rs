@@ -55,8 +55,14 @@ impl Node {
     }
 
     fn unreplicated(backend: Arc<dyn Backend>) -> Node {
-        Node::in_dir(LogDir::open_unreplicated(Path::new(ROOT), backend, &BrokerConfig::default()).unwrap())
-            .unwrap()
+        Node::in_dir(
+            LogDir::open_unreplicated(
+                Path::new(ROOT),
+                LogDirOptions::new(backend).for_broker(&BrokerConfig::default()),
+            )
+            .unwrap(),
+        )
+        .unwrap()
     }
 
     fn in_dir(dir: LogDir) -> Result<Node> {

@@ -34,8 +34,8 @@ impl Groups {
     }
 
     fn open_with(options: LogDirOptions, count: i32) -> Groups {
-        let dir = LogDir::open_replica("/data", options).unwrap();
-        dir.enable_journal(128 << 20);
+        let dir = LogDir::open_replica("/data", LogDirOptions { journal_bytes: Some(128 << 20), ..options })
+            .unwrap();
         if dir.topic("raft").unwrap().is_none() {
             dir.create_topic("raft", count, [("retention.ms", "-1"), ("segment.index.bytes", "48000")])
                 .unwrap();

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss};
-use kseg_log::{Log, LogDir};
+use kseg_log::{Log, LogDir, LogDirOptions};
 
 use crate::support::*;
 
-fn open(bench: &Bench) -> (LogDir, Arc<Log>) {
-    let dir = LogDir::open_replica(&paths(1)[0], options(bench)).expect("a directory");
+fn open(bench: &Bench, recovery_bytes: u64) -> (LogDir, Arc<Log>) {
+    let dir = LogDir::open_replica(&paths(1)[0], LogDirOptions { recovery_bytes, ..options(bench) })
+        .expect("a directory");
     if dir.topic("t").expect("the topics").is_none() {
         dir.create_topic("t", 1, []).expect("a topic");
     }
@@ -25,8 +26,7 @@ fn abort(log: &Log, producer: i64) {
 /// Returns a disk that lost power after an abort on each side of a checkpoint. Producer 3's transaction stays open.
 fn crashed(size: u64) -> Arc<Metered> {
     let disk = Arc::new(PowerLoss::new());
-    let (dir, log) = open(&Bench::on(disk.clone(), &[]));
-    dir.enable_resume_points(size);
+    let (dir, log) = open(&Bench::on(disk.clone(), &[]), size);
     for round in 0..2 {
         (0..50).for_each(|_| _ = lead(&log, 1, 1, 4000));
         Draft::new(1).of(7, 0, round).lead(&log).expect("an append");
@@ -47,7 +47,7 @@ fn crashed(size: u64) -> Arc<Metered> {
 fn producers_and_transactions_are_those_of_a_full_scan() {
     let [(scanned, full), (resumed, short)] = [0, 4 << 20].map(|size| {
         let disk = crashed(size);
-        let (_dir, log) = open(&Bench::on(disk.clone(), &[]));
+        let (_dir, log) = open(&Bench::on(disk.clone(), &[]), 0);
         let read = disk.calls(Call::Read, "log").bytes;
         log.update_high_watermark(log.log_end_offset());
         let repeated = Draft::new(1).of(7, 0, 1).lead(&log).expect("a duplicate").first_offset;
@@ -62,8 +62,7 @@ fn producers_and_transactions_are_those_of_a_full_scan() {
 fn a_failed_checkpoint_is_repeated_without_another_append() {
     let disk = Arc::new(Faulty::new(Arc::new(PowerLoss::new())));
     let bench = Bench::on(disk.clone(), &[]);
-    let (dir, log) = open(&bench);
-    dir.enable_resume_points(4 << 20);
+    let (dir, log) = open(&bench, 4 << 20);
     (0..50).for_each(|_| _ = lead(&log, 1, 1, 4000));
     disk.inject(Fault::on(Call::Replace).always().error(Fault::EMFILE));
     dir.save_resume_points().expect_err("no descriptor");

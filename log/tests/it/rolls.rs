@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::BytesMut;
 use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Moment, PowerLoss, Watched};
-use kseg_log::Log;
+use kseg_log::{Log, OpenOptions};
 
 use crate::support::*;
 
@@ -202,7 +202,8 @@ fn recovery_saves_a_snapshot_that_is_only_in_the_page_cache() {
         let cached = contents(&bench, &snapshot);
         let options =
             kseg_log::OpenOptions { clean: false, recovery_point: Offset::new(1), ..bench.options() };
-        let log = Log::open_with_checkpoints(&bench.dir, options).expect("a log");
+        let log = Log::open_replica(&bench.dir, OpenOptions { caller_stores_offsets: true, ..options })
+            .expect("a log");
         append(&log, 1 + unflushed);
         log.flush(false).expect("flushed");
 
@@ -223,7 +224,8 @@ fn recovery_needs_no_permission_to_write_a_snapshot_that_it_keeps() {
 
     faulty.inject(Fault::on(Call::Open).role("snapshot").error(EACCES).always());
     let options = kseg_log::OpenOptions { clean: false, recovery_point: Offset::new(1), ..bench.options() };
-    let log = Log::open_with_checkpoints(&bench.dir, options).expect("a log");
+    let log =
+        Log::open_replica(&bench.dir, OpenOptions { caller_stores_offsets: true, ..options }).expect("a log");
 
     assert_eq!((faulty.fired(), log.log_end_offset().get()), (1, 1));
 }

@@ -78,7 +78,13 @@ fn recovery_only_reads_what_a_crash_may_have_damaged() {
 
     // Another program appends and crashes without updating the checkpoint.
     open(&bench).close().unwrap();
-    lead(&Log::open_with_checkpoints(&bench.dir, bench.options()).unwrap(), 1, 1, 100);
+    lead(
+        &Log::open_replica(&bench.dir, OpenOptions { caller_stores_offsets: true, ..bench.options() })
+            .unwrap(),
+        1,
+        1,
+        100,
+    );
     assert_eq!(recovered(), [3]);
 
     open(&bench).close().unwrap();

@@ -9,7 +9,7 @@ use kseg_log::config::{BrokerConfig, LogConfig};
 use kseg_log::directory::TopicPartition;
 use kseg_log::read::{Readable, TimestampQuery};
 use kseg_log::record::{BytesMut, Codec, LeaderEpoch, Timestamp};
-use kseg_log::{Isolation, Log, LogDir, Offset};
+use kseg_log::{Isolation, Log, LogDir, LogDirOptions, Offset, OpenOptions};
 
 use crate::support::{Bench, Draft, lead, options, p};
 
@@ -65,17 +65,19 @@ fn decompression_stops_at_the_limit_of_the_log_or_its_directory() {
     for compression in ["producer", "uncompressed", "lz4"] {
         for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
             let bench = Bench::new(&[("compression.type", compression)]);
-            let dir = LogDir::open_replica(Path::new("/data"), options(&bench)).unwrap();
-            let log = dir.get_or_create(&p(0), None).unwrap();
             let batch = |size| Draft::new(1).value(size).codec(codec).bytes();
-            assert_eq!(produce(&log, batch(20_000)), 0);
+            assert_eq!(produce(&bench.open(), batch(20_000)), 0);
 
-            dir.limit_decompression(10_000);
+            let limited = LogDirOptions { decompressed_bytes_max: Some(10_000), ..options(&bench) };
+            let dir = LogDir::open_replica("/data", limited).unwrap();
+            let log = dir.get_or_create(&p(0), None).unwrap();
             assert_eq!(produce(&log, batch(20_000)), 87, "{codec} to {compression}");
             assert_eq!(produce(&log, batch(9_000)), 0);
             assert_eq!(produce(&log, Draft::new(1).value(20_000).bytes()), 0);
+            dir.shutdown().unwrap();
 
-            log.limit_decompression(30_000);
+            let limited = OpenOptions { decompressed_bytes_max: Some(30_000), ..bench.options() };
+            let log = Log::open_replica(&bench.dir, limited).unwrap();
             assert_eq!(produce(&log, batch(20_000)), 0);
             assert_eq!(produce(&log, batch(40_000)), 87);
             assert_eq!(log.records(Offset::ZERO, Isolation::LogEnd).unwrap().map(Result::unwrap).count(), 4);
@@ -166,8 +168,12 @@ fn a_thread_waits_for_any_of_several_logs() {
 #[test]
 fn an_unreplicated_directory_shows_its_records_after_a_restart() {
     let bench = Bench::new(&[]);
-    let open =
-        || LogDir::open_unreplicated(Path::new("/data"), bench.backend.clone(), &BrokerConfig::default());
+    let open = || {
+        LogDir::open_unreplicated(
+            Path::new("/data"),
+            LogDirOptions::new(bench.backend.clone()).for_broker(&BrokerConfig::default()),
+        )
+    };
     let dir = open().unwrap();
     lead(&dir.get_or_create(&p(0), None).unwrap(), 3, 1, 10);
     dir.shutdown().unwrap();

@@ -231,7 +231,7 @@ fn a_sync_commits_in_a_directory_only_if_it_has_no_replicas() {
         let dir = if is_replicated {
             LogDir::open_replica(path, LogDirOptions::new(backend))
         } else {
-            LogDir::open_unreplicated(path, backend, &BrokerConfig::default())
+            LogDir::open_unreplicated(path, LogDirOptions::new(backend).for_broker(&BrokerConfig::default()))
         };
         let dir = dir.unwrap();
         let log = dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap();

@@ -54,7 +54,8 @@ impl Bench {
 
     /// Opens the log as a broker does after a clean shutdown.
     pub(crate) fn open_as_broker(&self) -> Log {
-        Log::open_with_checkpoints(&self.dir, self.options()).expect("a log")
+        Log::open_replica(&self.dir, OpenOptions { caller_stores_offsets: true, ..self.options() })
+            .expect("a log")
     }
 
     pub(crate) fn open(&self) -> Log {

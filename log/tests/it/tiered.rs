@@ -96,7 +96,11 @@ impl Broker {
     }
 
     fn open(&self) -> LogDir {
-        LogDir::open_with(&self.path(""), LogDirOptions::new(backend()), &self.sources).unwrap()
+        LogDir::open_replica(
+            &self.path(""),
+            LogDirOptions { sources: self.sources.clone(), ..LogDirOptions::new(backend()) },
+        )
+        .unwrap()
     }
 
     fn history(&self) -> [String; 2] {
@@ -173,12 +177,9 @@ fn a_data_directory_keeps_the_history() {
 #[test]
 fn a_log_opened_on_its_own_keeps_the_history() {
     let broker = Broker::new(None);
-    for has_checkpoints in [true, false, false] {
-        let (path, options) = (broker.path("t-0"), OpenOptions::new(backend()));
-        let log = match has_checkpoints {
-            true => Log::open_with_checkpoints(&path, options).unwrap(),
-            false => Log::open_replica(&path, options).unwrap(),
-        };
+    for caller_stores_offsets in [true, false, false] {
+        let options = OpenOptions { caller_stores_offsets, ..OpenOptions::new(backend()) };
+        let log = Log::open_replica(broker.path("t-0"), options).unwrap();
         assert_protected(&log);
         log.close().unwrap();
         assert_eq!(broker.history(), HISTORY);
@@ -194,7 +195,11 @@ fn a_manager_does_not_move_a_tiered_partition() {
     for setting in TIERED_SETTINGS {
         let broker = Broker::new(setting);
         let paths = [broker.path(""), broker.root.path().join("other")];
-        let logs = LogManager::open_with(&paths, &LogDirOptions::new(backend()), &broker.sources).unwrap();
+        let logs = LogManager::open_replica(
+            &paths,
+            &LogDirOptions { sources: broker.sources.clone(), ..LogDirOptions::new(backend()) },
+        )
+        .unwrap();
         assert_protected(&logs.get(&partition()).unwrap().unwrap());
         assert_refused(logs.move_step(&partition(), &paths[1], usize::MAX));
         assert!(logs.shutdown().iter().all(|(_, report)| report.is_ok()));

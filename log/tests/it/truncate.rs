@@ -1,4 +1,5 @@
 use kseg_format::{LeaderEpoch, Offset, Origin};
+use kseg_log::OpenOptions;
 
 use crate::backends;
 use crate::real_files;
@@ -102,7 +103,9 @@ fn writing_epochs_to_a_deleted_directory_is_not_an_error() {
         log.update_high_watermark(Offset::new(3));
         log.increment_log_start_offset(Offset::new(to)).expect("moved");
     };
-    let log = kseg_log::Log::open_with_checkpoints(&dir, bench.options()).expect("a log");
+    let log =
+        kseg_log::Log::open_replica(&dir, OpenOptions { caller_stores_offsets: true, ..bench.options() })
+            .expect("a log");
     lead(&log, 3, 1, 100);
     // An obstructed path is reported as an error.
     let file = dir.join("leader-epoch-checkpoint");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_log::config::BrokerConfig;
-use kseg_log::{Log, LogDir, OpenOptions, ThreadScheduler, TopicPartition, model};
+use kseg_log::{Log, LogDir, LogDirOptions, OpenOptions, ThreadScheduler, TopicPartition, model};
 use loom::future::block_on;
 
 use super::{append, append_durable, bases, memory};
@@ -56,7 +56,11 @@ fn an_awaited_flush_runs_in_the_background() {
 #[test]
 fn a_directory_with_periodic_tasks_shuts_down_cleanly() {
     model::check(|| {
-        let dir = LogDir::open_unreplicated(Path::new("/d"), memory(), &BrokerConfig::default()).unwrap();
+        let dir = LogDir::open_unreplicated(
+            Path::new("/d"),
+            LogDirOptions::new(memory()).for_broker(&BrokerConfig::default()),
+        )
+        .unwrap();
         dir.create_topic("t", 2, []).unwrap();
         append(&dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap(), 0);
 

@@ -365,6 +365,7 @@ impl StoreBuilder {
             config: if purpose == Purpose::Import { base_config() } else { defaults },
             scheduler: Arc::new(DirScheduler(start_scheduler()?)),
             shutdown_threads: 4,
+            journal_bytes: Some(self.limits.journal_bytes),
             ..LogDirOptions::new(backend.clone())
         };
         let (timer, scheduler) = (start_scheduler()?, backup::Standby::new(start_scheduler()?));
@@ -388,10 +389,6 @@ impl StoreBuilder {
             Limits { on_damage, ..self.limits },
             archive.clone().map(|archive| archive as _),
         ));
-        catalog.dir.sync_before_roll();
-        if !truncates {
-            catalog.dir.protect_durable_records();
-        }
         let positions = Positions::new(overflow.clone(), Replay::read_queue);
         let shared = Arc::new(Shared {
             maintenance: Maintenance::new(catalog.clone(), positions.clone(), backend.clone())?,
@@ -421,7 +418,7 @@ impl StoreBuilder {
         if let Some(archive) = archive {
             archive.start(source)?;
         }
-        shared.catalog.dir.enable_resume_points(self.recovery_bytes);
+        shared.catalog.dir.start_resume_points(self.recovery_bytes);
         scheduler.watch(&shared.catalog, &shared.positions);
         let standby = Arc::downgrade(&scheduler);
         let is_postponed = move || standby.upgrade().is_none_or(|standby| standby.is_postponing());

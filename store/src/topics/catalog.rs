@@ -106,10 +106,7 @@ impl Catalog {
         let errors = Arc::new(BackgroundErrors::new());
         let dir = Arc::new(dir);
         dir.limit_tails(limits.tail_bytes, limits.batch_bytes);
-        let committer = (limits.journal_bytes > 0).then(|| {
-            dir.enable_journal(limits.journal_bytes);
-            Committer::new(dir.clone(), timer.clone())
-        });
+        let committer = (limits.journal_bytes > 0).then(|| Committer::new(dir.clone(), timer.clone()));
         Catalog {
             dir,
             committer,

@@ -401,13 +401,13 @@ fn kseg_turn(
     served: &Map<String, Value>,
     (clean, round): (bool, Option<i64>),
 ) -> Result<Map<String, Value>, String> {
-    let dir = open_dir(data)?;
+    // Every log gets a resume point at the shutdown, after which the broker appends.
+    let options = LogDirOptions { recovery_bytes: 4096, ..LogDirOptions::new(Arc::new(StdBackend::new())) };
+    let dir = LogDir::open_replica(data, options).map_err(|e| e.to_string())?;
     if !clean && !data.join("kseg-manifest").exists() {
         return Err(format!("{what}: the resume points of the previous turn are missing"));
     }
     load_all(&dir)?;
-    // Every log gets a resume point at the shutdown, after which the broker appends.
-    dir.enable_resume_points(4096);
     if dir.was_clean() != clean {
         return Err(format!("{what}: expected a clean-shutdown marker: {clean}, found: {}", dir.was_clean()));
     }

@@ -159,7 +159,10 @@ fn produce(client: &mut Oracle, sent: &mut Vec<Value>) -> Outcome {
 }
 
 fn apply_retention(data: &Path, sources: &ConfigSources) -> kseg_log::Result<()> {
-    let dir = LogDir::open_with(data, LogDirOptions::new(Arc::new(StdBackend::new())), sources)?;
+    let dir = LogDir::open_replica(
+        data,
+        LogDirOptions { sources: sources.clone(), ..LogDirOptions::new(Arc::new(StdBackend::new())) },
+    )?;
     dir.get_or_create(&TopicPartition::new(TOPIC, 0), None)?.delete_old_segments()?;
     dir.shutdown().map(drop)
 }

@@ -46,7 +46,7 @@ pub(crate) fn open(backend: &Arc<dyn Backend>, time: &Arc<Time>, op: Fields<'_>)
     options.producer_expiration_ms = op.long_or("producerExpirationMs", 86_400_000);
     options.verify_transactions = op.bool_or("verification", false);
 
-    let log = Log::open_with_checkpoints(dir, options)?;
+    let log = Log::open_replica(dir, OpenOptions { caller_stores_offsets: true, ..options })?;
     log.limit_record_size(record_limit(op));
     Ok(log)
 }

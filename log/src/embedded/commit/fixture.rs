@@ -53,9 +53,13 @@ impl Fixture {
         let timer = ManualScheduler::new(clock.clone());
         let options =
             LogDirOptions { clock, scheduler: timer.clone(), ..LogDirOptions::new(metered.clone()) };
-        let dir = LogDir::open_embedded("/d".as_ref(), options).unwrap();
+        let dir = LogDir::open_store(
+            "/d".as_ref(),
+            LogDirOptions { journal_bytes: Some(128 << 20), ..options },
+            false,
+        )
+        .unwrap();
         dir.limit_tails(32 << 20, 64 << 10);
-        dir.enable_journal(128 << 20);
         Fixture { disk, faulty, metered, timer, dir, logs: Vec::new() }
     }
 

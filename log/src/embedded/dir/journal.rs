@@ -13,20 +13,10 @@ use crate::kafka::partition::batch_writer::BatchWriter;
 use crate::runtime::blocking::run_blocking;
 
 impl LogDir {
-    /// Lets [`commit`](Self::commit) use a journal of about `size_max` bytes at most, or an eighth of the free disk space.
+    /// Makes all records appended to `logs` so far durable, and returns the result for each log. Without replicas,
+    /// this also commits them.
     ///
-    /// The first commit creates the journal, and a clean shutdown removes it. After a crash, opening the directory
-    /// replays it, whether or not this method is called. Checkpoints run on the directory's scheduler.
-    ///
-    /// This implies [`sync_before_roll`](Self::sync_before_roll). Call it before appending. Later calls do nothing.
-    pub fn enable_journal(&self, size_max: u64) {
-        self.sync_before_roll();
-        self.inner.store.journal.enable(size_max);
-    }
-
-    /// Makes all records appended to `logs` so far durable, and returns the result for each log.
-    ///
-    /// With a [journal](Self::enable_journal), this takes one sync for all of them, and concurrent calls share it. Their
+    /// With a [journal](crate::LogDirOptions::journal_bytes), this takes one sync for all of them, and concurrent calls share it. Their
     /// recovery points then advance at the next checkpoint: see [`Log::durable_offset`]. A log is flushed instead if it
     /// has no topic id or more than 256 KiB to commit, or if the journal has no space even after a checkpoint.
     ///
@@ -41,8 +31,7 @@ impl LogDir {
     /// use kseg_log::{BatchWriter, LogDir, LogDirOptions};
     ///
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let dir = LogDir::open_replica("/data", LogDirOptions::new(kseg_io_backends::open("memory")?))?;
-    /// dir.enable_journal(64 << 20);
+    /// let dir = LogDir::open_unreplicated("/data", LogDirOptions::new(kseg_io_backends::open("memory")?))?;
     /// dir.create_topic("orders", 2, [("retention.ms", "-1")])?;
     /// let first = dir.get_or_create(&TopicPartition::new("orders", 0), None)?;
     /// let second = dir.get_or_create(&TopicPartition::new("orders", 1), None)?;
@@ -76,7 +65,7 @@ impl LogDir {
 
     /// Appends the records buffered in `writers` to their logs and makes them durable, all or none, even after a crash.
     ///
-    /// One sync of the [journal](Self::enable_journal) covers them, the earlier records of their logs, and those of
+    /// One sync of the [journal](crate::LogDirOptions::journal_bytes) covers them, the earlier records of their logs, and those of
     /// `logs`. A log with more than 256 KiB of earlier records is flushed first. The buffered records may take 11 MiB
     /// in total. Nothing else may append to the writers' logs during the call.
     ///
@@ -110,7 +99,11 @@ impl LogDir {
 
         let mut commits: Vec<_> =
             parts.into_values().map(|(log, batches)| new_commit(log, batches, Some(0))).collect();
-        through_journal::commit(journal, &mut commits, Delivery::Segment).map_err(|abort| abort.error)
+        let transaction = through_journal::commit(journal, &mut commits, Delivery::Segment);
+
+        let finished = Vec::from_iter(commits.into_iter().map(finish));
+        transaction.map_err(|abort| abort.error)?;
+        finished.into_iter().collect()
     }
 
     /// Flushes the logs that have records in the journal, and empties it.
@@ -143,7 +136,7 @@ fn commit_logs(journal: &Arc<SharedJournal>, logs: &[&Log]) -> Vec<Result<()>> {
     } else {
         to_segment::commit(&mut commits, Delivery::Segment, Until::Durable);
     }
-    commits.into_iter().map(result_of).collect()
+    commits.into_iter().map(finish).collect()
 }
 
 fn new_commit<'l, 'w>(
@@ -154,6 +147,11 @@ fn new_commit<'l, 'w>(
     Commit::new(log, log.log_end_offset(), writers, first_atomic)
 }
 
-fn result_of(commit: Commit<'_, &mut BatchWriter>) -> Result<()> {
-    commit.into_outcome().error.map_or(Ok(()), |error| Err(*error))
+/// Commits the durable records of a log without replicas, and returns the result of its `commit`.
+fn finish(commit: Commit<'_, &mut BatchWriter>) -> Result<()> {
+    let log = commit.log;
+    let error = commit.into_outcome().error;
+
+    log.inner.commit_below(|| log.inner.store.journal.end());
+    error.map_or_else(|| log.inner.check_no_dropped_records(), |error| Err(*error))
 }

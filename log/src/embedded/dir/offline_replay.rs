@@ -10,9 +10,10 @@ use kseg_io_backends::{Backend, Held};
 use super::replay::{Losses, OnDamage};
 use crate::error::Result;
 use crate::kafka::config::ConfigSources;
-use crate::kafka::dir::open::Usage;
+use crate::kafka::dir::open::Opening;
 use crate::kafka::dir::{DirInner, LockedDir, LogDir, LogDirOptions};
-use crate::kafka::dir_shared::policy::{OnGap, RecoveryMode};
+use crate::kafka::dir_shared::mode::Mode;
+use crate::kafka::dir_shared::policy::OnGap;
 use crate::kafka::dir_shared::settings::Phase;
 use crate::kafka::partition::Log;
 
@@ -32,12 +33,11 @@ impl OfflineReplay {
         sources: &ConfigSources,
         on_gap: OnGap,
     ) -> Result<Self> {
-        let options = LogDirOptions::new(backend);
-        let mode = RecoveryMode { on_gap, ..RecoveryMode::default() };
+        let mut options = LogDirOptions { sources: sources.clone(), ..LogDirOptions::new(backend) };
+        let mut opening = Opening::new(Mode::Replica, &mut options);
+        opening.recovery.on_gap = on_gap;
         let LockedDir(mut dir) =
-            LogDir::prepare_with(path, options, sources, Usage::General, mode, &|_, _| {
-                Ok(Box::new(HeldByCaller))
-            })?;
+            LogDir::prepare_with(path, options, opening, &|_, _| Ok(Box::new(HeldByCaller)))?;
         let is_broker_dir = dir.config.lock().is_broker_dir();
         dir.is_broker_dir = is_broker_dir;
         dir.begin_manifest()?;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{TopicPartition, Uuid};
-use kseg_io_backends::{Backend, DirAnchor};
+use kseg_io_backends::{Backend, DirAnchor, Kind};
 
 use super::DirStore;
 use super::replay::RepairLog;
@@ -15,51 +15,63 @@ use crate::embedded::journal::SharedJournal;
 use crate::error::Result;
 use crate::formats::manifest::{ManifestWriter, Stored};
 use crate::inspect::read_only::snapshot::{DirSnapshot, DirState};
-use crate::kafka::config::{ConfigSources, has_broker_files};
-use crate::kafka::dir::open::Usage;
+use crate::kafka::config::has_broker_files;
+use crate::kafka::dir::open::Opening;
 use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::dir_shared::DirShared;
-use crate::kafka::dir_shared::policy::{InspectDamage, OnGap, RecoveryMode, SurveySegments};
+use crate::kafka::dir_shared::mode::Mode;
+use crate::kafka::dir_shared::policy::{InspectDamage, OnGap, SurveySegments};
 use crate::kafka::dir_shared::settings::DirSettings;
+use crate::own_files::STATE;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::removals::Removals;
 use crate::sync::Mutex;
 
 impl LogDir {
-    /// Opens the data directory like [`open`](Self::open), for a program that may have thousands of topics.
-    ///
-    /// - Segments are [lean](kseg_segment::Segment::lean): index files grow with their entries, and
-    ///   [`Log::release_idle_segments`](crate::Log::release_idle_segments) also closes an idle active segment.
-    /// - Creating, altering and deleting a topic neither lists the directory nor rewrites a file that has all topics.
-    ///   Changes are logged, and merged into `kseg-topics.json` at the latest by the shutdown or the next open.
-    /// - The directory gets a manifest of its topics, segments and journal. From then on, however it is opened, the loss
-    ///   of one of them causes [`Error::Lost`](crate::Error::Lost).
-    /// - The shutdown leaves the unlocked `.lock` file, which the next open could not create on a full disk.
-    ///
-    /// # Errors
-    /// Those of [`open`](Self::open).
-    pub fn open_embedded(path: &Path, options: LogDirOptions) -> Result<LogDir> {
-        LogDir::open_for_store(path, options, false, None, None)
-    }
-
     /// See [`StoreDir::open_store`](crate::store_api::StoreDir::open_store).
     pub(crate) fn open_for_store(
         path: &Path,
-        options: LogDirOptions,
+        mut options: LogDirOptions,
         accept_loss: bool,
         surveyor: Option<&'static dyn SurveySegments>,
         repair: Option<RepairLog<'_>>,
     ) -> Result<LogDir> {
-        let sources = ConfigSources::default();
-        let on_gap = if accept_loss { OnGap::Fill } else { OnGap::Wait };
-        let mode = RecoveryMode { on_gap, surveyor, ..RecoveryMode::default() };
-        let locked = LogDir::prepare_with(path, options, &sources, Usage::Embedded, mode, &|names, file| {
-            names.lock(file)
-        })?;
+        let mut opening = Opening::new(Mode::Store, &mut options);
+        opening.recovery.surveyor = surveyor;
+        if accept_loss {
+            opening.recovery.protect_durable = false;
+            opening.recovery.on_gap = OnGap::Fill;
+        }
+        let locked = LogDir::prepare_with(path, options, opening, &|names, file| names.lock(file))?;
 
         let lacks_room = repair.is_some() && locked.0.lacks_room_for_replay()?;
         locked.begin_with(repair.filter(|_| lacks_room))
     }
+
+    /// See [`StoreDir::open_for_tool`](crate::store_api::StoreDir::open_for_tool).
+    pub(crate) fn open_protected(path: &Path, options: LogDirOptions) -> Result<LogDir> {
+        let mut options = LogDirOptions { protect_durable_records: true, sync_before_roll: true, ..options };
+        let mut opening = Opening::new(Mode::Replica, &mut options);
+        // A standalone log has its own evidence, and would not update a manifest.
+        opening.keeps_manifest = !has_standalone_log(&*options.backend, path)?;
+
+        LogDir::prepare_with(path, options, opening, &|names, file| names.lock(file))?.begin()
+    }
+}
+
+fn has_standalone_log(backend: &dyn Backend, path: &Path) -> Result<bool> {
+    let names = backend.names();
+    if names.stat(path)?.is_none_or(|stat| stat.kind != Kind::Dir) {
+        return Ok(false);
+    }
+
+    for entry in names.list_names(path)?.iter().filter(|entry| entry.kind == Kind::Dir) {
+        // The open of a log reports a folder that cannot be read.
+        if let Ok(Some(_)) = names.stat(&path.join(&entry.name).join(STATE)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The contents of the store's files in a directory that is being opened.
@@ -77,11 +89,12 @@ impl StoreFiles {
         backend: &dyn Backend,
         path: &Path,
         mut snapshot: DirSnapshot,
-        usage: Usage,
+        opening: Opening,
     ) -> Result<Self> {
         let has_marker = snapshot.marker().is_some();
-        let is_embedded = usage == Usage::Embedded;
-        if snapshot.stored.manifest.is_store || (is_embedded && !has_broker_files(backend, path)?) {
+        let is_embedded = opening.recovery.role.is_only_copy();
+        if snapshot.stored.manifest.is_store || (opening.keeps_manifest && !has_broker_files(backend, path)?)
+        {
             snapshot = snapshot.assume_store(backend)?;
         }
 

@@ -45,17 +45,10 @@ const PARTS_PER_FLUSH: u64 = 16;
 const EAGER_PARTITIONS: usize = 64;
 const LIST_THREADS: usize = 4;
 
-/// # Restarting quickly
-impl LogDir {
-    /// Keeps the work of a recovery below about `bytes` for the whole directory, whatever the size of the segments.
-    ///
-    /// By default, as in Kafka, recovery scans each active segment from its start. With this option, a background task
-    /// [saves resume points](Self::save_resume_points) after at most `bytes` of appends or 30 seconds, and so does the
-    /// shutdown. Each partition may stay `bytes / 4096` behind in addition. Partitions without a topic id get no points.
-    ///
-    /// Call it after the logs are loaded. Later calls and a size of 0 do nothing.
-    pub fn enable_resume_points(&self, bytes: u64) {
-        let (dir, resume) = (&self.inner, &self.inner.shared.store.resume);
+impl DirInner {
+    /// Starts to save resume points, which keep the work of a recovery below about `bytes`. Later calls and 0 do nothing.
+    pub(crate) fn start_resume_points(self: &Arc<Self>, bytes: u64) {
+        let (dir, resume) = (self, &self.shared.store.resume);
         let mut size_max = dir.store.resume_size.lock();
         if *size_max > 0 || bytes == 0 {
             return;
@@ -76,15 +69,27 @@ impl LogDir {
             JobClass::Due.scope(|| scheduler.spawn_blocking("resume-points", Box::new(task)));
         }));
         resume.limit.store(bytes.div_ceil(4), Ordering::SeqCst);
-        // What this recovery has scanned counts too, or a series of short runs would add up.
-        let backlog = dir.behind(bytes).iter().map(|(.., bytes)| bytes).sum();
-        if backlog > 0 {
-            dir.schedule_points(resume.add(backlog));
-        }
+        self.count_recovered();
     }
 
+    /// Counts the bytes that recovery has scanned towards the next points. A series of short runs would otherwise add up.
+    pub(crate) fn count_recovered(self: &Arc<Self>) {
+        let bytes = *self.store.resume_size.lock();
+        if bytes == 0 {
+            return;
+        }
+
+        let backlog = self.behind(bytes).iter().map(|(.., bytes)| bytes).sum();
+        if backlog > 0 {
+            self.schedule_points(self.shared.store.resume.add(backlog));
+        }
+    }
+}
+
+/// # Restarting quickly
+impl LogDir {
     /// Syncs the logs that have grown, with their indexes and producer state, and records where they end. Recovery then
-    /// checks only later batches. Does nothing without [`enable_resume_points`](Self::enable_resume_points).
+    /// checks only later batches. Does nothing without [`recovery_bytes`](crate::LogDirOptions::recovery_bytes).
     ///
     /// # Errors
     /// Those of [`Log::flush`] and [`checkpoint`](Self::checkpoint). The earlier points stay valid.
@@ -296,7 +301,7 @@ impl DirInner {
         logs: &[(TopicPartition, Arc<Log>)],
     ) -> Result<()> {
         let is_lazy = *self.store.resume_size.lock() > 0
-            && self.embedded
+            && self.is_embedded()
             && self.config.lock().partitions().len() > EAGER_PARTITIONS;
         let describe = |(partition, log): &(TopicPartition, Arc<Log>)| {
             Some((self.key(partition)?, (self.listing(partition)?, ClosedLog::of(log))))

@@ -1,47 +1,24 @@
-//! Opening the directory of a broker that has no replicas.
+//! The last step of opening a directory that has no replicas.
 
-use std::path::Path;
-use std::sync::Arc;
-
-use kseg_io_backends::Backend;
-
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::kafka::config::BrokerConfig;
-use crate::kafka::dir::{LoadOptions, LogDir, LogDirOptions};
-
-const JOURNAL_BYTES: u64 = 64 << 20;
-const DECOMPRESSED_BYTES: usize = 32 << 20;
+use crate::kafka::dir::{LoadOptions, LogDir};
 
 impl LogDir {
-    /// Implements [`open_unreplicated`](Self::open_unreplicated).
-    pub(crate) fn open_single_node(
-        path: &Path,
-        backend: Arc<dyn Backend>,
-        config: &BrokerConfig,
-    ) -> Result<LogDir> {
-        if backend.names().stat(&path.join("meta.properties"))?.is_some() {
-            let cause = "belongs to a Kafka cluster, because it has meta.properties; use another directory";
-            return Err(Error::InvalidArgument { what: format!("{} {cause}", path.display()) });
-        }
-
-        let options = LogDirOptions::new(backend).for_broker(config);
+    /// Recovers every log, commits its records, and starts the periodic tasks.
+    pub(crate) fn start_serving(&self) -> Result<()> {
+        let options = &self.inner.options;
         let threads = options.shutdown_threads;
-        let dir = LogDir::open_embedded(path, options)?;
-        dir.inner.shared.settings.set_single_node();
-        dir.protect_durable_records();
-        dir.enable_journal(JOURNAL_BYTES);
-        dir.limit_decompression(DECOMPRESSED_BYTES);
-
-        let loaded = dir.load_all(LoadOptions { threads, ..LoadOptions::default() })?;
+        let loaded = self.load_all(LoadOptions { threads, ..LoadOptions::default() })?;
         if let Some((_, error)) = loaded.failed.into_iter().next() {
             return Err(error);
         }
-        for (partition, _) in dir.inner.claimed_logs() {
+        for (partition, _) in self.inner.claimed_logs() {
             // This fails for a lost folder.
-            dir.get(&partition)?;
+            self.get(&partition)?;
         }
 
-        for (_, log) in dir.inner.open_logs() {
+        for (_, log) in self.inner.open_logs() {
             // After a kill, the last records may be only in the page cache.
             match log.flush(false) {
                 // The journal keeps the records that do not fit, until the next append or flush writes them.
@@ -51,7 +28,8 @@ impl LogDir {
             log.advance_high_watermark(log.log_end_offset());
         }
 
-        dir.start_background(config);
-        Ok(dir)
+        let topic_defaults = options.config.clone();
+        self.start_background(&BrokerConfig { topic_defaults, ..options.background.clone() });
+        Ok(())
     }
 }

@@ -104,7 +104,7 @@ impl SharedJournal {
         }
 
         // The rest of the deletion can still fail, and no checkpoint flushes this log any more.
-        let _ = log.write_tail().and(log.flush_journalled());
+        let _ = log.write_tail().and(log.flush_journalled(None));
         let _ = log.journalled_deletion().map(|offset| log.store_deletion(offset));
         log.check_health()?;
 

@@ -8,7 +8,7 @@ use kseg_format::{LeaderEpoch, Offset, Uuid};
 
 use crate::embedded::partition::tail::Combine;
 use crate::error::{Error, Result};
-use crate::kafka::partition::{Inner, Log};
+use crate::kafka::partition::{Inner, Log, Writer};
 use crate::sync::{AtomicBool, AtomicI64, Mutex, MutexGuard, Ordering};
 
 /// The calls that a log makes to the journal of its data directory.
@@ -206,13 +206,16 @@ impl Inner {
         }
     }
 
-    /// Flushes the log if some of its records are durable only in the journal.
-    pub(crate) fn flush_journalled(&self) -> Result<()> {
+    /// Flushes the log if some of its records are durable only in the journal. A caller that holds the writer lock passes it.
+    pub(crate) fn flush_journalled(&self, writer: Option<&mut Writer>) -> Result<()> {
         let marks = self.marks();
         if self.store.journal.end() <= marks.durable {
             return Ok(());
         }
-        self.flush_to(marks.log_end.offset, false)
+        match writer {
+            Some(writer) => self.flush_locked(writer, marks.log_end.offset),
+            None => self.flush_to(marks.log_end.offset, false),
+        }
     }
 
     /// Returns the offset of a deletion that only the journal has.

@@ -8,6 +8,7 @@ use super::{DirInner, LogDir};
 use crate::error::Result;
 use crate::kafka::config::BrokerConfig;
 use crate::runtime::background_error::BackgroundError;
+use crate::sync::Ordering;
 
 /// The longest time before the flusher notices a new log or a changed `flush.ms`.
 const FLUSH_POLL_MS: i64 = 100;
@@ -18,11 +19,15 @@ struct Periodic {
     name: &'static str,
     every_ms: u64,
     work: fn(&DirInner),
+    /// The value of `background_run` for which it repeats.
+    run: u64,
 }
 
 impl LogDir {
     /// Starts the periodic tasks on the directory's scheduler. They first run after
     /// `log.initial.task.delay.ms`, and repeat until the directory is shut down, dropped or offline.
+    ///
+    /// A directory without replicas has started them in its open. Each call replaces the earlier tasks.
     ///
     /// | Task | Interval |
     /// |---|---|
@@ -43,6 +48,7 @@ impl LogDir {
     ///
     /// Source: Kafka `LogManager.startupWithConfigOverrides`.
     pub fn start_background(&self, config: &BrokerConfig) {
+        let run = self.inner.background_run.fetch_add(1, Ordering::Relaxed) + 1;
         self.inner.warn_of_unused_settings(config);
         let configured = self.inner.add_defaults(&config.topic_defaults);
         let retain: fn(&DirInner) = if configured.is_ok() { DirInner::retain } else { |_| () };
@@ -80,7 +86,7 @@ impl LogDir {
         ];
         for (name, every_ms, work) in all {
             // An interval of 0 would starve other tasks.
-            let periodic = Periodic { name, every_ms: ms(every_ms).max(1), work };
+            let periodic = Periodic { name, every_ms: ms(every_ms).max(1), work, run };
             self.inner.again(periodic, ms(config.log_initial_task_delay_ms).max(1));
         }
     }
@@ -102,6 +108,7 @@ impl DirInner {
         let dir = Arc::downgrade(self);
         let task = move || {
             if let Some(dir) = dir.upgrade()
+                && dir.background_run.load(Ordering::Relaxed) == periodic.run
                 && let Ok(inside) = dir.serve()
             {
                 (periodic.work)(&dir);

@@ -149,7 +149,7 @@ impl DirInner {
         let mut now = self.marks.lock().clone();
         for (partition, log) in self.open_logs() {
             // Kafka stores the base of the first segment only for a tiered log. After a failure, it is stored all the same.
-            if !self.embedded && which.contains(&LOG_STARTS) {
+            if !self.is_embedded() && which.contains(&LOG_STARTS) {
                 self.background_errors.note("sync-removed-segments", log.inner.sync_removal());
             }
             now.update(partition, &log);
@@ -170,7 +170,7 @@ impl DirInner {
             }
             let is_current = match self.is_broker_dir {
                 true => self.track_health(file.holds(names, offsets))?,
-                false => self.embedded && offsets.is_empty() && *is_empty,
+                false => self.is_embedded() && offsets.is_empty() && *is_empty,
             };
             if !is_current {
                 *is_empty = false;

@@ -173,7 +173,7 @@ impl DirInner {
     pub(super) fn merge_topic_changes(&self) -> Result<()> {
         let mut config = self.config.lock();
         let ConfigResolver { topics, change_log, saved, .. } = &mut *config;
-        change_log.is_removable = !self.embedded && !hooks::is_store(self);
+        change_log.is_removable = !self.is_embedded() && !hooks::is_store(self);
         change_log.merge(&*self.options.backend, &self.path, topics, saved)?;
 
         hooks::after_changing_topics(self, &config, &[]);

@@ -11,6 +11,7 @@ use kseg_format::{TopicPartition, Uuid};
 use super::LogDir;
 use tracing::{error, info};
 
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::Log;
 use crate::order;
@@ -75,27 +76,6 @@ impl LoadSummary {
 }
 
 impl LogDir {
-    /// Makes logs fail to open with [`Error::DurableRecordsCorrupt`] if recovery finds damage below the recovery point.
-    ///
-    /// A crash cannot cause such damage. By default, as in Kafka, recovery truncates there and relies on a replica for the
-    /// later records. Call this before opening logs that have no replica.
-    pub fn protect_durable_records(&self) {
-        self.inner.shared.settings.protect_durable_records();
-    }
-
-    /// Makes logs sync a segment before they create the next one. Appends wait for that sync.
-    ///
-    /// By default, as in Kafka, the sync follows the roll. A power loss in between can shorten the sealed segment, and
-    /// recovery then removes the later ones.
-    pub fn sync_before_roll(&self) {
-        self.inner.shared.settings.sync_before_roll();
-    }
-
-    /// Sets the default of [`Log::limit_decompression`] for all logs of the directory, including open ones.
-    pub fn limit_decompression(&self, bytes: usize) {
-        self.inner.shared.settings.limit_decompression(bytes);
-    }
-
     /// Opens all logs of the directory in parallel. A log that fails does not stop the others.
     ///
     /// After a clean shutdown no recovery is needed. Otherwise each log is recovered from its recovery point.
@@ -120,7 +100,10 @@ impl LogDir {
     /// ```
     pub fn load_all(&self, options: LoadOptions<'_>) -> Result<LoadSummary> {
         let _call = self.inner.serve()?;
-        self.load_partitions(&self.inner.track_health(self.partitions())?, options)
+        let summary = self.load_partitions(&self.inner.track_health(self.partitions())?, options)?;
+
+        hooks::after_loading_all(&self.inner);
+        Ok(summary)
     }
 
     /// Works like [`load_all`](Self::load_all) for some partitions. Those without a folder are not created.

@@ -339,6 +339,7 @@ impl DirInner {
             producer_expiration_ms: self.options.producer_expiration_ms,
             producer_expiration_check_ms: self.options.producer_expiration_check_ms,
             verify_transactions: self.options.verify_transactions,
+            decompressed_bytes_max: self.options.decompressed_bytes_max,
             ..OpenOptions::new(self.options.backend.clone())
         }
     }

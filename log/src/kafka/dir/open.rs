@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::{CleanShutdown, TopicPartition};
+use kseg_format::{CleanShutdown, MetaProperties, TopicPartition};
 use kseg_io_backends::{Backend, DirAnchor, Held, IoError, Kind, Namespace};
 use tracing::{info, warn};
 
@@ -31,40 +31,42 @@ use super::remove_in_place::{finish_removals, markers};
 use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions};
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
-use crate::inspect::opening;
-use crate::kafka::config::{ConfigResolver, ConfigSources};
+use crate::inspect::opening::{damage_inspector, snapshot as read_snapshot};
+use crate::kafka::config::ConfigResolver;
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
-use crate::kafka::dir_shared::rules::DirRules;
 use crate::kafka::dir_shared::settings::{DirSettings, Phase};
 use crate::kafka::topic_name::DirKind;
 use crate::runtime::active_calls::ActiveCalls;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::removals::Removals;
 use crate::runtime::scheduler::DiskScheduler;
-use crate::sync::{AtomicBool, Mutex};
+use crate::sync::{AtomicBool, AtomicU64, Mutex};
 
 /// A function that takes the lock file at a path.
 type Lock<'a> = dyn Fn(&dyn Namespace, &Path) -> Result<Box<dyn Held>, IoError> + 'a;
 
-/// The way in which a directory is opened.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Usage {
-    General,
-    /// With [`LogDir::open_embedded`].
-    Embedded,
+/// The choices of an open that are not among its options.
+#[derive(Clone, Copy)]
+pub(crate) struct Opening {
+    pub(crate) recovery: RecoveryMode,
+    /// Whether a directory that is not a broker's gets a manifest of its topics and segments.
+    pub(crate) keeps_manifest: bool,
 }
 
-impl Usage {
-    fn rules(self) -> DirRules {
-        match self {
-            Usage::General => DirRules::KAFKA,
-            Usage::Embedded => DirRules::EMBEDDED,
-        }
+impl Opening {
+    /// Returns the choices for `mode`, and completes the `options`.
+    pub(crate) fn new(mode: Mode, options: &mut LogDirOptions) -> Opening {
+        Opening { recovery: options.resolve(mode), keeps_manifest: mode.is_only_copy() }
     }
 }
 
+/// # Opening a replica's directory
 impl LogDir {
-    /// Opens and locks the data directory at `path`, creating it if necessary.
+    /// Opens and locks a data directory whose logs a leader can fill again, creating it if necessary.
+    ///
+    /// The logs follow the rules of [`Log::open_replica`](crate::Log::open_replica), and are opened on demand or by
+    /// [`load_all`](Self::load_all). [`start_background`](Self::start_background) starts retention and checkpoints.
     ///
     /// A malformed checkpoint is treated as empty, so recovery starts at offset 0 and each log starts at its
     /// first segment. The file is listed in [`damaged_checkpoints`](Self::damaged_checkpoints) and saved as
@@ -82,35 +84,28 @@ impl LogDir {
     /// - [`Error::InvalidArgument`] if the directory has a later format version.
     /// - [`Error::Newer`] if a checkpoint has the format of a newer Kafka.
     /// - [`Error::Io`] on an I/O failure.
+    /// - Those of [`ConfigResolver::read`].
     ///
     /// A failed open leaves the clean shutdown marker in place, unless it failed while removing the marker.
     pub fn open_replica(path: impl AsRef<Path>, options: LogDirOptions) -> Result<LogDir> {
-        LogDir::open_with(path.as_ref(), options, &ConfigSources::default())
-    }
-
-    /// Opens the data directory like [`open`](Self::open), with additional sources of topic configuration.
-    ///
-    /// A broker's topics get no retention and no compaction until their configuration is known, see [`ConfigResolver`].
-    ///
-    /// # Errors
-    /// Those of [`open`](Self::open) and [`ConfigResolver::read`].
-    pub fn open_with(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<LogDir> {
-        LogDir::prepare(path, options, sources)?.begin()
+        LogDir::prepare(path.as_ref(), options, Mode::Replica)?.begin()
     }
 
     /// Runs the first phase of opening: creates, locks and reads the directory without changing its data.
-    pub(crate) fn prepare(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<LockedDir> {
-        let mode = RecoveryMode::default();
-        LogDir::prepare_with(path, options, sources, Usage::General, mode, &|names, file| names.lock(file))
+    pub(crate) fn prepare(path: &Path, mut options: LogDirOptions, mode: Mode) -> Result<LockedDir> {
+        if mode == Mode::Unreplicated {
+            refuse_cluster(&*options.backend, path)?;
+        }
+
+        let opening = Opening::new(mode, &mut options);
+        LogDir::prepare_with(path, options, opening, &|names, file| names.lock(file))
     }
 
     /// Works like [`prepare`](Self::prepare), and calls `lock` to lock the directory's lock file.
     pub(crate) fn prepare_with(
         path: &Path,
         mut options: LogDirOptions,
-        sources: &ConfigSources,
-        usage: Usage,
-        mode: RecoveryMode,
+        opening: Opening,
         lock: &Lock<'_>,
     ) -> Result<LockedDir> {
         options.config.validate()?;
@@ -127,14 +122,14 @@ impl LogDir {
         let removals = Removals::new(&options.backend, &options.scheduler, path, &anchor);
         options.backend = removals.relieve(options.backend);
         let names = options.backend.names();
-        let mut snapshot = opening::snapshot(&*options.backend, path)?;
+        let mut snapshot = read_snapshot(&*options.backend, path)?;
         let entries = snapshot.entries()?;
         let unfinished_removals = finish_removals(names, path, entries)?;
         if markers(entries).next().is_some() {
-            snapshot = opening::snapshot(&*options.backend, path)?;
+            snapshot = read_snapshot(&*options.backend, path)?;
         }
         if hooks::set_aside_left_over(&*options.backend, &snapshot)? {
-            snapshot = opening::snapshot(&*options.backend, path)?;
+            snapshot = read_snapshot(&*options.backend, path)?;
         }
         let marker = snapshot.marker().map(<[u8]>::to_vec);
         let clean = marker.is_some() || !has_partitions(snapshot.entries()?);
@@ -144,14 +139,19 @@ impl LogDir {
         }
         let (checkpoints, marks) = Checkpoints::read(names, path, marker.is_some())?;
 
-        let store = hooks::StoreFiles::read(&*options.backend, path, snapshot, usage)?;
+        let store = hooks::StoreFiles::read(&*options.backend, path, snapshot, opening)?;
         let known_id = |partition: &TopicPartition| store.known_id(partition);
-        let config =
-            ConfigResolver::with_known_ids(&*options.backend, path, sources, &options.config, known_id)?;
+        let config = ConfigResolver::with_known_ids(
+            &*options.backend,
+            path,
+            &options.sources,
+            &options.config,
+            known_id,
+        )?;
 
         let background_errors = BackgroundErrors::new(options.clock.clone());
-        let inspector = opening::damage_inspector(options.backend.clone(), path);
-        let settings = DirSettings::new(usage.rules(), mode);
+        let inspector = damage_inspector(options.backend.clone(), path);
+        let settings = DirSettings::new(opening.recovery);
         let (store, shared) =
             store.into_state(&options, path, (anchor, removals), inspector, settings, &background_errors);
         let dir = DirInner {
@@ -162,7 +162,7 @@ impl LogDir {
             marks: Mutex::new(marks),
             config: Mutex::new(config),
             is_broker_dir: false,
-            embedded: usage == Usage::Embedded,
+            background_run: AtomicU64::new(0),
             found_futures: false,
             warnings: Mutex::new(BTreeSet::new()),
             shared,
@@ -184,6 +184,17 @@ impl LogDir {
         };
         Ok(LockedDir(dir))
     }
+}
+
+/// Fails for a directory of a Kafka cluster, whose newest records may not be committed.
+fn refuse_cluster(backend: &dyn Backend, path: &Path) -> Result<()> {
+    let is_dir = backend.names().stat(path)?.is_some_and(|stat| stat.kind == Kind::Dir);
+    if !is_dir || backend.names().stat(&path.join(MetaProperties::FILE_NAME))?.is_none() {
+        return Ok(());
+    }
+
+    let cause = "belongs to a Kafka cluster, because it has meta.properties; open it with `open_replica`";
+    Err(Error::InvalidArgument { what: format!("{} {cause}", path.display()) })
 }
 
 /// Fails unless `path` can be a data directory, and creates it if it is missing.
@@ -252,7 +263,7 @@ impl LockedDir {
         let folders = canonical_folders(&entries);
         drop(entries);
         dir.found_futures = folders.iter().any(|(.., kind)| *kind == DirKind::Future);
-        if dir.embedded {
+        if dir.is_embedded() {
             // A crash can leave the offsets of deleted topics.
             let config = dir.config.lock();
             let exists = |topic: &str| {
@@ -291,6 +302,7 @@ impl LockedDir {
             }
         }
         *dir.shared.checkpoints.lock() = Some(Arc::<DirInner>::downgrade(&dir));
+        hooks::after_opening(&dir);
         Ok(LogDir { inner: dir })
     }
 }

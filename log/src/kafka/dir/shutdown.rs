@@ -190,7 +190,7 @@ impl DirInner {
         }
         hooks::after_closing_logs(self, report.failed.is_empty())?;
         // A store's manifest has the ends of its logs, so these two files can share the marker's sync.
-        let is_sealed = self.clean && self.embedded && hooks::manifest_seal(self).is_some();
+        let is_sealed = self.clean && self.is_embedded() && hooks::manifest_seal(self).is_some();
         let lagging: &[_] = if is_sealed { &[RECOVERY_POINTS, HIGH_WATERMARKS] } else { &[] };
         self.write_checkpoints_with(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS], lagging)?;
         self.merge_topic_changes()?;
@@ -213,7 +213,7 @@ impl DirInner {
             report.clean = true;
         }
         // Like Kafka, remove the file before releasing its lock. A store keeps it, because it must open on a full disk.
-        if !self.embedded {
+        if !self.is_embedded() {
             names.remove(&self.path.join(LOCK))?;
         }
         Ok(report)

@@ -227,7 +227,7 @@ impl DirInner {
 
     /// Returns whether changes rely on the tables in memory. A small directory is listed, which also finds copied folders.
     fn tracks_folders(&self) -> bool {
-        self.embedded || self.config.lock().is_large()
+        self.is_embedded() || self.config.lock().is_large()
     }
 
     /// Returns whether a topic may have future logs or other folders that only a listing shows.
@@ -279,7 +279,7 @@ impl DirInner {
         let files = [RECOVERY_POINTS, LOG_STARTS];
         let is_stale = |partition| files.iter().any(|name| self.may_exceed(name, partition, Offset::ZERO));
         let is_large = self.config.lock().is_large();
-        if is_large && !self.embedded && !partitions.iter().any(is_stale) {
+        if is_large && !self.is_embedded() && !partitions.iter().any(is_stale) {
             return Ok(());
         }
         self.write_checkpoints(&files)
@@ -293,7 +293,7 @@ impl DirInner {
         let is_known = {
             let config = self.config.lock();
             config.topics.0.contains_key(topic)
-                || (!self.embedded && config.partitions_of(topic).next().is_some())
+                || (!self.is_embedded() && config.partitions_of(topic).next().is_some())
         };
         // A topic may have been copied into the open directory.
         Ok(is_known
@@ -313,7 +313,7 @@ impl DirInner {
         drop(config);
 
         // A store's tables lack the folders that have not been opened since their creation.
-        let count = if self.embedded { count } else { 0 };
+        let count = if self.is_embedded() { count } else { 0 };
         for index in 0..count {
             let folder = || self.folder(&TopicPartition::new(name, index));
             if indexes.insert(index) && self.options.backend.names().stat(&folder())?.is_none() {
@@ -341,15 +341,18 @@ impl DirInner {
         let mut moved = Vec::new();
         let renamed = folders.into_iter().try_for_each(|(folder, partition, kind)| {
             match kind {
-                DirKind::Current => {
-                    moved.extend(self.rename_folder(&partition, DirKind::Deleted, true, !self.embedded)?)
-                }
+                DirKind::Current => moved.extend(self.rename_folder(
+                    &partition,
+                    DirKind::Deleted,
+                    true,
+                    !self.is_embedded(),
+                )?),
                 DirKind::Future => self.discard_future_log(&partition, &folder)?,
                 DirKind::Deleted | DirKind::Stray => {}
             }
             Ok(())
         });
-        let finished = match self.embedded {
+        let finished = match self.is_embedded() {
             // One sync covers all renames. The checkpoints are corrected before a partition's name is used again.
             true => self.track_health(self.options.backend.names().sync_dir(&self.path).map_err(Error::from)),
             false => Ok(()),
@@ -360,7 +363,7 @@ impl DirInner {
             moved.into_iter().for_each(|folder| self.retry_removal(folder));
         }
         // Write these once and last, because they need space that only the removals may provide.
-        renamed.and(if self.embedded { finished } else { self.checkpoint_deletion(&partitions) })?;
+        renamed.and(if self.is_embedded() { finished } else { self.checkpoint_deletion(&partitions) })?;
         self.config.lock().untracked_topics.remove(name);
         self.save_config(|config| config.remove_topic(name))
     }

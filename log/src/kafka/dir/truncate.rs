@@ -6,6 +6,7 @@ use super::paused;
 use super::{DirInner, LogDir};
 use crate::error::Result;
 use crate::kafka::partition::Log;
+use crate::kafka::partition::truncate::Truncation;
 
 impl LogDir {
     /// Truncates a partition with [`Log::truncate_to`], after rewriting the checkpoints that are beyond its new end.
@@ -18,7 +19,10 @@ impl LogDir {
     pub fn truncate_to(&self, partition: &TopicPartition, offset: Offset) -> Result<bool> {
         let _call = self.inner.serve()?;
         let Some(log) = self.get(partition)? else { return Ok(false) };
-        self.inner.truncate(&log, offset)
+        match self.inner.truncate(&log, offset)? {
+            Truncation::Done(has_truncated) => Ok(has_truncated),
+            Truncation::InsideBatch => self.truncate_exactly_to(partition, offset),
+        }
     }
 
     /// Works like [`truncate_to`](Self::truncate_to) with [`Log::truncate_exactly_to`], which keeps every record below `offset`.
@@ -74,10 +78,10 @@ impl LogDir {
 }
 
 impl DirInner {
-    fn truncate(&self, log: &Log, offset: Offset) -> Result<bool> {
-        match log.truncate_active_to(offset)? {
+    fn truncate(&self, log: &Log, offset: Offset) -> Result<Truncation> {
+        match log.truncate_active_batches(offset)? {
             Some(truncated) => Ok(truncated),
-            None => self.cut(log, || log.truncate_to(offset)),
+            None => self.cut(log, || log.truncate_batches(offset)),
         }
     }
 

@@ -1,17 +1,19 @@
 //! The mode of a recovery, and the analyses that it needs from higher layers.
 
-use crate::embedded::hooks::SegmentClaim;
 use std::ops::Range;
 use std::path::Path;
 
 use kseg_format::Offset;
 use kseg_io_backends::{Backend, IoError};
 
+use super::mode::Mode;
+use crate::embedded::hooks::SegmentClaim;
+
 /// The choices for one recovery of a log, including the replay into it. The default is Kafka's behaviour.
-///
-/// A recovery gets a copy when it starts, so a later change of the directory's settings does not affect it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RecoveryMode {
+    /// The mode of the open.
+    pub(crate) role: Mode,
     /// Whether recovery fails instead of truncating below the recovery point.
     pub(crate) protect_durable: bool,
     /// Whether a segment is synced before its successor is created. A crash can then damage only the last one.
@@ -29,6 +31,7 @@ pub(crate) type NewInspector = fn(std::sync::Arc<dyn Backend>, &Path) -> Box<dyn
 impl RecoveryMode {
     /// The mode for a log that has the only copy of its records.
     pub(crate) const PROTECTING: RecoveryMode = RecoveryMode {
+        role: Mode::Unreplicated,
         protect_durable: true,
         sync_before_roll: true,
         on_gap: OnGap::Wait,

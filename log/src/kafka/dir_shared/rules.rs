@@ -30,9 +30,9 @@ pub(crate) struct DirRules {
 }
 
 impl DirRules {
-    /// The rules of a standalone log, and of [`LogDir::open_replica`](crate::LogDir::open_replica).
+    /// The rules of a standalone log, and of a replica's directory.
     pub(crate) const KAFKA: DirRules = DirRules::all(false);
-    /// The rules of a store, and of [`LogDir::open_embedded`](crate::LogDir::open_embedded).
+    /// The rules of a store, and of a directory without replicas.
     pub(crate) const EMBEDDED: DirRules = DirRules::all(true);
 
     const fn all(applies: bool) -> DirRules {

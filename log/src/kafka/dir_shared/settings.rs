@@ -1,13 +1,13 @@
 //! The settings of a data directory, which select the mode of each recovery.
-//!
-//! No switch is ever turned off again, and the phase only advances.
 
+use super::mode::Mode;
 use super::policy::{OnGap, RecoveryMode};
 use super::rules::DirRules;
 use crate::sync::Mutex;
 
 /// The settings that a data directory applies to all of its logs.
 pub(crate) struct DirSettings {
+    pub(crate) mode: Mode,
     pub(crate) rules: DirRules,
     state: Mutex<State>,
 }
@@ -16,8 +16,6 @@ struct State {
     phase: Phase,
     /// The mode that the caller has selected.
     selected: RecoveryMode,
-    decompressed_limit: Option<usize>,
-    is_single_node: bool,
 }
 
 /// The progress of opening a directory.
@@ -32,9 +30,9 @@ pub(crate) enum Phase {
 }
 
 impl DirSettings {
-    pub(crate) fn new(rules: DirRules, selected: RecoveryMode) -> Self {
-        let state = State { phase: Phase::Locked, selected, decompressed_limit: None, is_single_node: false };
-        DirSettings { rules, state: Mutex::new(state) }
+    pub(crate) fn new(selected: RecoveryMode) -> Self {
+        let state = State { phase: Phase::Locked, selected };
+        DirSettings { mode: selected.role, rules: selected.role.dir_rules(), state: Mutex::new(state) }
     }
 
     pub(crate) fn advance_to(&self, phase: Phase) {
@@ -47,8 +45,7 @@ impl DirSettings {
     pub(crate) fn recovery_mode(&self) -> RecoveryMode {
         let state = self.state.lock();
         match state.phase {
-            // The caller has not yet been able to say whether recovery may truncate durable records. Also, a replay that
-            // rolls must not leave a gap for the next one.
+            // A truncation would leave a gap before the journalled records, and so could a roll without a sync.
             Phase::Locked | Phase::Replaying { .. } => {
                 RecoveryMode { protect_durable: true, sync_before_roll: true, ..state.selected }
             }
@@ -70,35 +67,9 @@ impl DirSettings {
         }
     }
 
-    /// Returns the largest decompressed size of a batch in a leader's append, for logs without a limit of their own.
-    pub(crate) fn decompressed_limit(&self) -> Option<usize> {
-        self.state.lock().decompressed_limit
-    }
-
-    /// Returns whether the directory belongs to a broker without replicas.
-    pub(crate) fn is_single_node(&self) -> bool {
-        self.state.lock().is_single_node
-    }
-
-    pub(crate) fn set_single_node(&self) {
-        self.state.lock().is_single_node = true;
-    }
-
-    pub(crate) fn protect_durable_records(&self) {
-        self.state.lock().selected.protect_durable = true;
-    }
-
-    pub(crate) fn sync_before_roll(&self) {
-        self.state.lock().selected.sync_before_roll = true;
-    }
-
     /// Makes all later recoveries fill a gap before journalled records.
     pub(crate) fn accept_gaps(&self) {
         self.state.lock().selected.on_gap = OnGap::Fill;
-    }
-
-    pub(crate) fn limit_decompression(&self, bytes: usize) {
-        self.state.lock().decompressed_limit = Some(bytes);
     }
 }
 
@@ -108,7 +79,7 @@ mod tests {
 
     #[test]
     fn the_choices_of_a_replay_end_with_it() {
-        let settings = DirSettings::new(DirRules::KAFKA, RecoveryMode::default());
+        let settings = DirSettings::new(RecoveryMode::default());
 
         settings.advance_to(Phase::Replaying { is_broker_dir: false });
         assert!(settings.recovery_mode().protect_durable);

@@ -292,7 +292,7 @@ impl Log {
             if origin == Origin::RaftLeader {
                 log.check_preassigned(cache.log_end, &seen, &batches)?;
             } else {
-                log.assign_offsets(writer, &mut cache, &mut batches, &mut seen, leader_epoch, origin)?;
+                log.assign_offsets(&mut cache, &mut batches, &mut seen, leader_epoch, origin)?;
                 if batches.is_empty() {
                     // Re-encoding a batch without records produces no output.
                     writer.cache = Some(cache);

@@ -425,8 +425,7 @@ impl BatchWriter {
         if let Some((_, durable)) = self.flush_durable()? {
             durable.wait()?;
         }
-        self.log.commit_synced();
-        Ok(())
+        self.log.inner.check_no_dropped_records()
     }
 
     /// Works like [`sync`](Self::sync), but leaves the sync, and the roll of a full segment, to other threads.
@@ -455,8 +454,7 @@ impl BatchWriter {
         if let Some(durable) = durable {
             durable.await?;
         }
-        self.log.commit_synced();
-        Ok(())
+        self.log.inner.check_no_dropped_records()
     }
 
     fn check_nothing_discarded(&self) -> Result<()> {
@@ -704,12 +702,14 @@ impl Drop for BatchWriter {
     fn drop(&mut self) {
         note_drop();
         if !self.builder.is_empty() {
-            // No caller learns of a failure here, so the writer then stays counted.
+            // No caller learns of a failure here, so the writer then stays counted, and the next sync reports it.
             let tracking = std::mem::replace(&mut self.tracking, Tracking::Never);
             let flushed = self.flush().map(drop);
             if flushed.is_ok() {
                 self.tracking = tracking;
                 self.untrack();
+            } else if matches!(tracking, Tracking::Counted) {
+                self.log.inner.buffering.note_loss();
             }
             self.log.inner.background_errors.note("flush-dropped-writer", flushed);
         }

@@ -6,7 +6,7 @@ use kseg_format::{Batches, LeaderEpoch, Origin};
 use crate::error::{Error, PolicyReason, Result};
 use crate::kafka::config::RECORD_SIZE_MAX;
 use crate::kafka::partition::append::AppendInfo;
-use crate::kafka::partition::{Inner, Log, Writer};
+use crate::kafka::partition::{Inner, Log};
 use crate::kafka::producer::TransactionRequest;
 use crate::own_files::POSITIONS_TOPIC;
 use crate::sync::Ordering;
@@ -45,15 +45,6 @@ impl Log {
         self.append_as_leader_in(batches, leader_epoch, Origin::Client, request)
     }
 
-    /// Makes a leader's appends reject a batch whose records decompress to more than `bytes`.
-    ///
-    /// By default, as in Kafka, the limit is 2 GiB, so a batch of a few kilobytes can take hundreds of megabytes of memory.
-    /// This overrides [`LogDir::limit_decompression`](crate::LogDir::limit_decompression). It is not stored, and does not
-    /// apply to a follower's appends or to records that the log already has.
-    pub fn limit_decompression(&self, bytes: usize) {
-        self.inner.writer.lock().decompressed_limit = Some(bytes);
-    }
-
     /// Makes a leader's appends reject a compressed batch that has a record of more than `bytes`. Each such batch is then
     /// decompressed once more.
     ///
@@ -81,11 +72,5 @@ impl Inner {
                 kseg_format::check_record_sizes(batches, limit, batch_limit).map_err(|e| self.invalid(e))
             }
         }
-    }
-
-    /// Returns the largest decompressed size of a batch in a leader's append.
-    pub(super) fn decompressed_limit(&self, writer: &Writer) -> usize {
-        let limit = writer.decompressed_limit.or_else(|| self.shared.as_ref()?.settings.decompressed_limit());
-        limit.unwrap_or(usize::MAX).min(i32::MAX as usize)
     }
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use crate::error::{Error, Result};
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::{Inner, Log};
 use crate::sync::Ordering;
 
@@ -88,7 +89,7 @@ impl Log {
                     let mut marks = self.inner.marks.write();
                     let begun = *marks;
                     marks.flushed(end, &begun);
-                    if self.inner.is_unreplicated {
+                    if self.inner.mode == Mode::Unreplicated {
                         marks.set_high_watermark(end);
                     }
                     drop(marks);

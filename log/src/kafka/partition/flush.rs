@@ -17,14 +17,15 @@ use kseg_segment::Segment;
 
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::segment_list::Segments;
-use crate::kafka::partition::{Inner, Log};
+use crate::kafka::partition::{Inner, Log, Writer};
 use crate::sync::env::Instant;
 use crate::sync::{Ordering, unless_panics};
 
 /// # Flushing
 impl Log {
-    /// Makes all records appended so far durable, and advances the recovery point past them.
+    /// Makes all records appended so far durable, and advances the recovery point past them. Without replicas, this also commits them.
     ///
     /// With `force_active`, the active segment is synced even if it is empty, as on a clean shutdown. Appends
     /// continue during the flush but are not guaranteed to be covered. Concurrent flushes and durability
@@ -33,6 +34,7 @@ impl Log {
     /// # Errors
     /// [`Error::Segment`] if a sync fails. The recovery point is unchanged, and the log rejects appends until
     /// it is reopened. [`Error::Io`] if the file of a new leader epoch cannot be written. The next flush tries again.
+    /// [`Error::Unflushed`], until the log is reopened, once the drop of a [`BatchWriter`](crate::BatchWriter) has lost records.
     ///
     /// Source: Kafka `UnifiedLog.flush`.
     ///
@@ -51,9 +53,11 @@ impl Log {
         if force_active {
             let flushed = self.inner.flush_to(log_end, true);
             self.inner.settle_durable();
-            return flushed;
+            flushed?;
+        } else {
+            self.inner.flush_for(log_end)?;
         }
-        self.inner.flush_for(log_end)
+        self.inner.check_no_dropped_records()
     }
 
     /// Writes the newest index entries to their files, for other programs that read them. [`flush`](Self::flush) does so too.
@@ -78,14 +82,24 @@ impl Inner {
             // Wait for a close in progress, which makes the log durable.
             drop(self.writer.lock());
         }
-        let flushed = unless_panics(|| self.flush_once(end, inclusive));
-        let flushed = self.track_health(flushed.unwrap_or_else(|| Err(self.fence_after_panic())));
+        let flushed = self.flush_or_fence(None, end, inclusive);
         // Pairs with the store in `close`. A concurrent close may have released the files during the flush.
         if flushed.is_err() && self.closed.load(Ordering::Acquire) {
             drop(self.writer.lock());
             return if self.marks.read().durable >= end { Ok(()) } else { flushed };
         }
         flushed
+    }
+
+    /// Works like [`flush_to`](Self::flush_to) for a caller that holds the writer lock of the open log.
+    pub(crate) fn flush_locked(&self, writer: &mut Writer, end: Offset) -> Result<()> {
+        self.check_health()?;
+        self.flush_or_fence(Some(writer), end, false)
+    }
+
+    fn flush_or_fence(&self, writer: Option<&mut Writer>, end: Offset, inclusive: bool) -> Result<()> {
+        let flushed = unless_panics(|| self.flush_once(writer, end, inclusive));
+        self.track_health(flushed.unwrap_or_else(|| Err(self.fence_after_panic())))
     }
 
     /// Treats a backend's panic as a failed sync. Unwinding would leave the waiters of a group commit without a leader.
@@ -96,7 +110,7 @@ impl Inner {
     }
 
     /// Runs one round of syncs. The marks do not advance if a truncation happened meanwhile.
-    fn flush_once(&self, end: Offset, inclusive: bool) -> Result<()> {
+    fn flush_once(&self, writer: Option<&mut Writer>, end: Offset, inclusive: bool) -> Result<()> {
         // Copy the marks first, so that any later truncation is detected after the sync.
         let begun = self.marks();
         let flush_end = if inclusive { end.next() } else { end };
@@ -123,9 +137,9 @@ impl Inner {
         }
 
         hooks::after_flush(self, reached, &begun);
-        if self.is_unreplicated {
+        if self.mode == Mode::Unreplicated {
             // This precedes the durable offset, so that an acknowledged record is readable.
-            self.commit_flushed(reached, &begun);
+            self.commit_flushed(writer, reached, &begun);
         }
         if self.marks.write().flushed(reached, &begun) {
             self.last_flush_ms.store(self.clock.now_ms(), Ordering::Relaxed);

@@ -425,10 +425,12 @@ impl Log {
     /// Returns a handle that completes when all records appended so far are durable.
     ///
     /// # Errors
-    /// [`Error::Closed`], [`Error::Fenced`] or [`Error::Offline`] if the log is not writable.
+    /// [`Error::Closed`], [`Error::Fenced`] or [`Error::Offline`] if the log is not writable. [`Error::Unflushed`] if
+    /// the drop of a [`BatchWriter`](crate::BatchWriter) has lost records.
     pub fn durability(&self) -> Result<FlushHandle> {
         self.inner.locked(|_, _| {
             self.inner.check_writable()?;
+            self.inner.check_no_dropped_records()?;
             Ok(self.inner.register_durability(self.inner.log_end()))
         })
     }

@@ -7,6 +7,7 @@ use tracing::{info, warn};
 
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::Mark;
 use crate::kafka::partition::marks::Marks;
@@ -67,13 +68,6 @@ impl Log {
         self.inner.move_high_watermark(|_| offset)
     }
 
-    /// Commits the durable records of a single node's log. A standalone log without replicas does so in each flush.
-    pub(crate) fn commit_synced(&self) {
-        if self.inner.is_on_single_node() {
-            self.advance_high_watermark(self.recovery_point());
-        }
-    }
-
     /// Sets or removes the high watermark observer. A new observer is first called on the next change.
     pub fn observe(&self, observer: Option<Observer>) {
         self.inner.writer.lock().observer = observer;
@@ -107,44 +101,60 @@ impl Inner {
         self.move_high_watermark(|marks| marks.high_watermark.offset.max(offset))
     }
 
+    /// Commits the records below the durable offset that `end` returns under the writer lock, if the log has no replicas.
+    pub(crate) fn commit_below(&self, end: impl Fn() -> Offset) {
+        if self.mode == Mode::Unreplicated {
+            self.move_high_watermark(|marks| marks.high_watermark.offset.max(end()));
+        }
+    }
+
     /// Commits the records below `end`, unless a truncation has followed the marks with which their sync has `begun`.
-    pub(super) fn commit_flushed(&self, end: Offset, begun: &Marks) {
-        self.move_high_watermark(|marks| {
+    ///
+    /// A caller that holds the writer lock passes the `writer`.
+    pub(super) fn commit_flushed(&self, writer: Option<&mut Writer>, end: Offset, begun: &Marks) {
+        let target = |marks: &Marks| {
             let current = marks.high_watermark.offset;
             if marks.truncations == begun.truncations { current.max(end) } else { current }
-        });
+        };
+        match writer {
+            Some(writer) => self.set_high_watermark(writer, target),
+            None => self.move_high_watermark(target),
+        };
     }
 
     fn move_high_watermark(&self, target: impl Fn(&Marks) -> Offset) -> Offset {
-        let set = self.locked(|writer, _| {
-            let has_unlisted = writer.producers.unlisted_markers_end().is_some();
-            if has_unlisted {
-                // A reader must not see the new value before the transactions that it leaves unstable.
-                let mut marks = self.marks();
-                let next = marks.set_high_watermark(target(&marks));
-                self.list_markers_from(writer, next);
-                if next > self.marks().high_watermark.offset {
-                    self.refresh_first_unstable(writer, next);
-                }
-            }
-
-            let (before, set, is_stable) = {
-                let mut marks = self.marks.write();
-                let before = marks.high_watermark.offset;
-                let next = target(&marks);
-                (before, marks.set_high_watermark(next), marks.first_unstable.is_none())
-            };
-            if set < before {
-                let dir = self.dir.display();
-                warn!(%dir, before = before.get(), now = set.get(), "the high watermark has moved backwards");
-            }
-            if !is_stable || has_unlisted || writer.producers.first_unstable().is_some() {
-                self.high_watermark_moved(writer);
-            }
-            Ok(set)
-        });
+        let set = self.locked(|writer, _| Ok(self.set_high_watermark(writer, target)));
         // The update fails if the directory is offline. Return the unchanged value.
         set.unwrap_or_else(|_| self.marks().high_watermark.offset)
+    }
+
+    #[inline]
+    fn set_high_watermark(&self, writer: &mut Writer, target: impl Fn(&Marks) -> Offset) -> Offset {
+        let has_unlisted = writer.producers.unlisted_markers_end().is_some();
+        if has_unlisted {
+            // A reader must not see the new value before the transactions that it leaves unstable.
+            let mut marks = self.marks();
+            let next = marks.set_high_watermark(target(&marks));
+            self.list_markers_from(writer, next);
+            if next > self.marks().high_watermark.offset {
+                self.refresh_first_unstable(writer, next);
+            }
+        }
+
+        let (before, set, is_stable) = {
+            let mut marks = self.marks.write();
+            let before = marks.high_watermark.offset;
+            let next = target(&marks);
+            (before, marks.set_high_watermark(next), marks.first_unstable.is_none())
+        };
+        if set < before {
+            let dir = self.dir.display();
+            warn!(%dir, before = before.get(), now = set.get(), "the high watermark has moved backwards");
+        }
+        if !is_stable || has_unlisted || writer.producers.first_unstable().is_some() {
+            self.high_watermark_moved(writer);
+        }
+        set
     }
 
     pub(crate) fn increment_log_start(
@@ -158,7 +168,7 @@ impl Inner {
         // Recovery empties a log that ends below its start, and a replay could not restore a batch that spans it.
         let before = self.marks();
         if offset > before.durable.max(before.log_start) {
-            hooks::before_raising_start(self)?;
+            hooks::before_raising_start(self, writer)?;
         }
         {
             let mut marks = self.marks.write();

@@ -37,6 +37,7 @@ mod checkpoint;
 mod decision;
 mod facts;
 mod gaps;
+mod identity;
 mod kept_damage;
 mod recovery;
 mod replacements;
@@ -58,6 +59,7 @@ use crate::embedded::hooks;
 use crate::error::{Error, Result, refuse_newer};
 use crate::kafka::config::{ConfigResolver, LogConfig, RECORD_SIZE_MAX};
 use crate::kafka::dir_shared::DirShared;
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::leader_epoch::LeaderEpochCache;
 use crate::kafka::partition::background::Deferred;
@@ -73,7 +75,7 @@ use crate::kafka::partition::start_file::StartFile;
 use crate::kafka::partition::versioned::Versioned;
 use crate::kafka::partition::waiters::Waiters;
 use crate::kafka::partition::{DirLock, FolderLock, Inner, Log, Writer, batch_size_max};
-use crate::kafka::topic_name::{DirKind, parse_dir_name};
+use crate::kafka::topic_name::DirKind;
 use crate::own_files;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::clock::{Clock, SystemClock};
@@ -83,6 +85,7 @@ use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 
 pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE, OpenCheckpoint};
 pub(crate) use self::gaps::check_end_of_rolling_log;
+use self::identity::identify;
 use self::replacements::SegmentFile;
 pub(crate) use self::replacements::{Folder, parse_own_name, parse_padded_name};
 pub use self::report::LoadReport;
@@ -100,7 +103,7 @@ pub struct OpenOptions {
     /// If the parent folder has saved settings for the topic, as a store's or a broker's does, they replace the values that equal
     /// Kafka's defaults. [`Log::config`] returns the result.
     pub config: LogConfig,
-    /// Whether recovery may be skipped. [`Log::open_replica`] only skips it if the log's checkpoint confirms a clean close. Set this to
+    /// Whether recovery may be skipped. The open only skips it if the log's checkpoint confirms a clean close. Set this to
     /// `false` to check every batch from `recovery_point` on in any case. Default: `true`.
     pub clean: bool,
     /// The first offset that is not known to be durable. Default: 0, which selects the stored value if `clean` is set.
@@ -123,6 +126,14 @@ pub struct OpenOptions {
     pub verify_transactions: bool,
     /// A callback invoked with the high watermark on open and after every change. Default: `None`.
     pub observer: Option<Observer>,
+    /// The limit on the decompressed size of a batch in a leader's append. It does not apply to a follower's appends or to stored
+    /// records. Default: `None`, which is Kafka's 2 GiB. A batch of a few kilobytes can then take hundreds of megabytes of memory.
+    pub decompressed_bytes_max: Option<usize>,
+    /// Whether the caller stores the offsets of a replica, as a broker does. Default: `false`.
+    ///
+    /// The open then trusts `clean`, `recovery_point` and `log_start_offset`, and the log has no `kseg-state` file. Set `clean`
+    /// to `false` unless the last [`Log::close`] succeeded. As in Kafka, a close leaves the `.deleted` files to the next open.
+    pub caller_stores_offsets: bool,
 }
 
 impl OpenOptions {
@@ -140,6 +151,8 @@ impl OpenOptions {
             producer_expiration_check_ms: EXPIRATION_CHECK_MS,
             verify_transactions: false,
             observer: None,
+            decompressed_bytes_max: None,
+            caller_stores_offsets: false,
         }
     }
 }
@@ -161,7 +174,10 @@ enum Owner {
 
 /// # Opening a replica
 impl Log {
-    /// Opens or creates the log in `dir`, which must be named `topic-partition`, and recovers it unless it was closed cleanly.
+    /// Opens or creates a log that a leader can fill again, and recovers it unless it was closed cleanly.
+    ///
+    /// As in Kafka, recovery truncates the log at any damage, reads skip a lost segment, and only the caller moves the high
+    /// watermark. For the only copy of the records, use [`open`](Log::open).
     ///
     /// The log excludes other writers until it is closed or dropped: another `Log` on the same folder, and a
     /// [`LogDir`](crate::LogDir) or broker on its parent, in any process. Share it through an [`Arc`]. If another
@@ -169,7 +185,6 @@ impl Log {
     ///
     /// The log start offset is stored whenever the caller raises it. The recovery point and high watermark are stored at each
     /// roll and on close. [`load_report`](Log::load_report) lists what recovery changed, and the records above the high watermark.
-    /// As in Kafka, recovery relies on other replicas. Without any, use [`open_unreplicated`](Log::open_unreplicated).
     ///
     /// # Errors
     /// [`Error::AlreadyOpen`] or [`Error::Locked`] if there is another writer. [`Error::DirName`], [`Error::NotADirectory`] or
@@ -193,21 +208,18 @@ impl Log {
         Log::open_in_mode(dir.as_ref(), options, RecoveryMode::default())
     }
 
-    /// Works like [`open`](Log::open_replica), with another `mode` of recovery.
+    /// Opens a log without a data directory.
     pub(crate) fn open_in_mode(dir: &Path, options: OpenOptions, mode: RecoveryMode) -> Result<Log> {
-        Log::load(dir, options, mode, Owner::Log, None, None)
-    }
-
-    /// Opens a log whose checkpoints the caller stores, as a broker does.
-    ///
-    /// Unlike [`open`](Log::open_replica), this trusts `clean`, `recovery_point` and `log_start_offset` in `options` and neither reads
-    /// nor writes `kseg-state`. The caller must set `clean` to `false` unless the last [`close`](Log::close) succeeded.
-    /// As in Kafka, a close leaves the `.deleted` files to the next open.
-    ///
-    /// # Errors
-    /// The same as [`open`](Log::open_replica).
-    pub fn open_with_checkpoints(dir: &Path, options: OpenOptions) -> Result<Log> {
-        Log::load(dir, options, RecoveryMode::default(), Owner::Caller, None, None)
+        let owner = match (options.caller_stores_offsets, mode.role) {
+            (false, _) => Owner::Log,
+            (true, Mode::Replica) => Owner::Caller,
+            (true, _) => {
+                let cause =
+                    "only a replica can leave its offsets to the caller; unset `caller_stores_offsets`";
+                return Err(Error::InvalidArgument { what: format!("{}: {cause}", dir.display()) });
+            }
+        };
+        Log::load(dir, options, mode, owner, None, None)
     }
 
     /// Opens a log that keeps its data directory's lock until it is closed.
@@ -230,9 +242,7 @@ impl Log {
         shared: Option<Arc<DirShared>>,
     ) -> Result<Log> {
         options.config.validate_if_tiered(options.config.remote_storage_enable)?;
-        let name = dir.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
-        let (partition, kind) =
-            parse_dir_name(&name).map_err(|source| Error::DirName { dir: dir.to_path_buf(), source })?;
+        let (partition, kind) = identify(&*options.backend, dir, owner, mode.role)?;
 
         let claim = claim_folder(&*options.backend, dir)?;
         let (lock, removals) = match &shared {
@@ -276,7 +286,7 @@ impl Log {
             inner.reset_cleaner_checkpoint(Offset::ZERO);
         }
         let marks = inner.marks();
-        if owner == Owner::Log && !clean && !inner.is_unreplicated {
+        if owner == Owner::Log && !clean && mode.role == Mode::Replica {
             report.uncommitted = marks.high_watermark.offset..marks.log_end.offset;
         }
         report.log_events(dir);
@@ -467,7 +477,6 @@ impl Inner {
                 observer: None,
                 cache: None,
                 has_stale_epoch_file: false,
-                decompressed_limit: None,
             }),
             fence: Fence::default(),
             last_flush_ms: AtomicI64::new(0),
@@ -490,7 +499,8 @@ impl Inner {
             dir_changes_synced: AtomicU64::new(0),
             removal_synced_at: AtomicU64::new(0),
             pressure: shared.as_ref().map_or_else(Arc::default, |shared| shared.pressure.clone()),
-            is_unreplicated: shared.is_none() && mode.protect_durable,
+            mode: mode.role,
+            decompressed_limit: options.decompressed_bytes_max.unwrap_or(usize::MAX).min(i32::MAX as usize),
             has_reserve: mode.surveyor.is_some(),
             shared,
             checkpoint: checkpoint.map(OpenCheckpoint::new).map(Mutex::new),

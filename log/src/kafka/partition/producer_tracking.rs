@@ -13,6 +13,7 @@ use kseg_io_backends::{Backend, IoError, Kind, OpenHow, Verdict};
 use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name, persist_cached, persist_marked};
 
 use crate::error::{Error, Result, refuse_newer};
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::open::parse_padded_name;
 use crate::kafka::partition::replay_warnings::{ProducerWarningReason, ReplayWarnings};
@@ -366,7 +367,7 @@ impl Inner {
     /// Returns whether a clean shutdown needs no snapshot, so that the next open takes its absence for an empty state.
     fn needs_no_snapshot(&self, writer: &Writer) -> bool {
         // Kafka's producers write to a broker, so a missing snapshot does not mean that there are none.
-        self.could_omit_snapshot(writer) && !self.is_on_single_node()
+        self.could_omit_snapshot(writer) && self.mode != Mode::Unreplicated
     }
 
     /// A log with several segments keeps its snapshots, because they shorten the recovery after a crash.

@@ -258,7 +258,7 @@ impl Inner {
             }
             self.increment_log_start(writer, deferred, start)?;
         }
-        if self.is_unreplicated {
+        if self.is_alone() {
             // The next open must distinguish these segments from lost ones.
             self.checkpoint_log_start()?;
         }

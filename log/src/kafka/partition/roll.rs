@@ -10,6 +10,7 @@ use kseg_segment::{FileKind, Segment, Suffix, file_name};
 use tracing::info;
 
 use crate::error::{Error, Result};
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::{Inner, Log, Writer};
@@ -90,7 +91,7 @@ impl Inner {
     ) -> Result<Offset> {
         let log_end = self.marks().log_end.offset;
         let base = expected.map_or(log_end, |e| e.max(log_end));
-        if self.is_unreplicated && base > log_end && !self.config().cleanup_policy.compact {
+        if self.mode == Mode::Unreplicated && base > log_end && !self.config().cleanup_policy.compact {
             let what = format!(
                 "{}: a segment at offset {base} would leave a gap after offset {log_end}",
                 self.dir.display()
@@ -187,7 +188,7 @@ impl Inner {
             }
         });
         self.checkpoint_rolled(deferred);
-        if self.dir_rules().syncs_folder_on_roll || self.is_unreplicated {
+        if self.dir_rules().syncs_folder_on_roll || self.mode.is_only_copy() {
             // A lack of descriptors must refuse the append that has caused the roll before it is written.
             self.sync_dir_changes()?;
         }

@@ -16,18 +16,29 @@ use tracing::{info, warn};
 
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::leader_epoch::FileWrite;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::{LogPosition, Mark};
 use crate::kafka::partition::producer_tracking::Replay;
 use crate::kafka::partition::{Inner, Log, Writer};
 
+/// The result of a truncation that removes only whole batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Truncation {
+    /// Whether any record was removed.
+    Done(bool),
+    /// Nothing was changed, because a log without replicas must keep the earlier records of the batch.
+    InsideBatch,
+}
+
 /// # Truncating
 impl Log {
-    /// Truncates the log so that it ends at `offset`. A batch that contains `offset` is removed entirely.
+    /// Removes the records from `offset` on, so that the log ends there.
     ///
-    /// As in Kafka, the log end offset is then still `offset`. The earlier records of that batch leave a gap, or
-    /// their offsets are used again if the log is reopened first. [`truncate_exactly_to`](Self::truncate_exactly_to) keeps them.
+    /// Without replicas, all earlier records stay: for an offset inside a batch, this calls
+    /// [`truncate_exactly_to`](Self::truncate_exactly_to). A replica removes that whole batch, as in Kafka. Its earlier records then
+    /// leave a gap, or their offsets are used again if the log is reopened first.
     ///
     /// Returns `false` if `offset` is at or above the log end. In that case only leader epochs without
     /// records are removed.
@@ -54,6 +65,14 @@ impl Log {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn truncate_to(&self, offset: Offset) -> Result<bool> {
+        match self.truncate_batches(offset)? {
+            Truncation::Done(has_truncated) => Ok(has_truncated),
+            Truncation::InsideBatch => self.truncate_exactly_to(offset),
+        }
+    }
+
+    /// Removes the batches that have records from `offset` on.
+    pub(crate) fn truncate_batches(&self, offset: Offset) -> Result<Truncation> {
         if offset < Offset::ZERO {
             return Err(Error::InvalidArgument {
                 what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
@@ -62,37 +81,34 @@ impl Log {
         self.inner.with_lowered_checkpoints(offset, || {
             self.inner.locked_with_sealed(|writer, deferred| {
                 self.inner.check_changeable(writer)?;
-                if offset < self.log_start_offset() {
-                    self.inner.check_not_tiered()?;
-                }
-                self.inner.check_descriptors()?;
-                self.inner.settle_swap()?;
-                let truncate = || self.inner.truncate_to(writer, deferred, offset);
-                self.inner.finish_or_fence(hooks::around_truncation(&self.inner, offset, truncate))
+                self.inner.truncate_locked(writer, deferred, offset)
             })
         })
     }
 
-    /// Truncates like [`truncate_to`](Self::truncate_to), but only within the active segment. Returns `None`
-    /// and changes nothing if `offset` is below that segment.
+    /// Works like [`truncate_to`](Self::truncate_to), but changes nothing and returns `None` unless that only removes batches of
+    /// the active segment.
     ///
     /// # Errors
     /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
     #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn truncate_active_to(&self, offset: Offset) -> Result<Option<bool>> {
+        Ok(match self.truncate_active_batches(offset)? {
+            Some(Truncation::Done(has_truncated)) => Some(has_truncated),
+            Some(Truncation::InsideBatch) | None => None,
+        })
+    }
+
+    /// Works like [`truncate_batches`](Self::truncate_batches), but changes nothing and returns `None` if `offset` is below the
+    /// active segment.
+    pub(crate) fn truncate_active_batches(&self, offset: Offset) -> Result<Option<Truncation>> {
         self.inner.with_lowered_checkpoints(offset, || {
             self.inner.locked(|writer, deferred| {
                 self.inner.check_changeable(writer)?;
                 if offset < self.inner.active()?.base_offset() {
                     return Ok(None);
                 }
-                if offset < self.log_start_offset() {
-                    self.inner.check_not_tiered()?;
-                }
-                self.inner.check_descriptors()?;
-                self.inner.settle_swap()?;
-                let truncate = || self.inner.truncate_to(writer, deferred, offset);
-                self.inner.finish_or_fence(hooks::around_truncation(&self.inner, offset, truncate)).map(Some)
+                self.inner.truncate_locked(writer, deferred, offset).map(Some)
             })
         })
     }
@@ -165,6 +181,33 @@ impl Inner {
         done.expect("the directory has run the work")
     }
 
+    fn truncate_locked(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        offset: Offset,
+    ) -> Result<Truncation> {
+        if offset < self.marks().log_start {
+            self.check_not_tiered()?;
+        }
+        // An exact truncation has saved the records to keep.
+        if self.mode.is_only_copy() && writer.exclusive.is_none() && self.batch_base(offset)? < offset {
+            return Ok(Truncation::InsideBatch);
+        }
+
+        self.check_descriptors()?;
+        self.settle_swap()?;
+        let truncate = || self.truncate_to(writer, deferred, offset);
+        self.finish_or_fence(hooks::around_truncation(self, offset, truncate)).map(Truncation::Done)
+    }
+
+    /// Returns the base offset of the batch that contains `offset`, or else `offset`.
+    fn batch_base(&self, offset: Offset) -> Result<Offset> {
+        let found = self.segments().batch_at(offset).map_err(|error| self.wrap(error))?;
+        let base = found.and_then(|(_, batch)| batch.header.base_offset());
+        Ok(base.map_or(offset, |base| base.min(offset)))
+    }
+
     /// Fails if the process is short of descriptors. Called before a change that fences the log if it stops halfway.
     pub(crate) fn check_descriptors(&self) -> Result<()> {
         /// Two `.log` files and an index, with two descriptors each under direct I/O.
@@ -207,7 +250,7 @@ impl Inner {
             return Ok(false);
         }
         info!(%dir, offset = offset.get(), log_end = log_end.get(), "truncating");
-        if self.is_unreplicated {
+        if self.mode == Mode::Unreplicated {
             self.remove_without_gap(writer, deferred, offset)?;
         } else {
             self.remove_from(writer, deferred, offset)?;
@@ -223,10 +266,7 @@ impl Inner {
         offset: Offset,
     ) -> Result<()> {
         let segments = self.segments();
-        let first_removed = segments.batch_at(offset).map_err(|e| self.wrap(e))?;
-        let end = first_removed
-            .and_then(|(_, batch)| batch.header.base_offset())
-            .map_or(offset, |base| base.min(offset));
+        let end = self.batch_base(offset)?;
 
         // After a crash, the log can end before a gap that compaction has left.
         let kept = segments.floor_index(end).map(|index| segments.as_slice()[index].base_offset());

@@ -42,9 +42,9 @@ impl Fixture {
         let timer = ManualScheduler::new(Arc::new(ManualClock::new(0)));
         let options = LogDirOptions { scheduler: timer.clone(), ..LogDirOptions::new(faulty.clone()) };
 
-        let dir = Arc::new(LogDir::open_embedded("/d".as_ref(), options).unwrap());
+        let options = LogDirOptions { journal_bytes: Some(LIMITS.journal_bytes), ..options };
+        let dir = Arc::new(LogDir::open_store("/d".as_ref(), options, false).unwrap());
         dir.limit_tails(LIMITS.tail_bytes, LIMITS.batch_bytes);
-        dir.enable_journal(LIMITS.journal_bytes);
         dir.create_topic("t", 3, []).unwrap();
 
         let committer = Committer::new(dir.clone(), timer.clone());

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use kseg_cleaner::{Cleaner, Manager, ManagerOptions};
 use kseg_format::{Batches, LeaderEpoch, Origin, testing};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
+use kseg_log::store_api::StoreDir;
 use kseg_log::{
     Isolation, Log, LogConfig, LogDir, LogDirOptions, ManualClock, ManualScheduler, Offset, Result,
     TopicPartition,
@@ -31,10 +32,10 @@ fn open_sized(disk: Arc<dyn Backend>, journal_size: u64) -> Result<(LogDir, Arc<
         clock,
         scheduler: scheduler.clone(),
         shutdown_threads: 1,
+        journal_bytes: Some(journal_size),
         ..LogDirOptions::new(disk)
     };
     let dir = LogDir::open_replica(ROOT, options)?;
-    dir.enable_journal(journal_size);
     Ok((dir, scheduler))
 }
 
@@ -168,8 +169,7 @@ fn steady_commits_reach_their_segments_within_a_minute() {
     let scheduler = ManualScheduler::new(clock.clone());
     let options =
         LogDirOptions { clock, scheduler: scheduler.clone(), ..LogDirOptions::new(crate::topics::memory()) };
-    let dir = LogDir::open_replica(ROOT, options).unwrap();
-    dir.enable_journal(64 << 20);
+    let dir = LogDir::open_replica(ROOT, LogDirOptions { journal_bytes: Some(64 << 20), ..options }).unwrap();
     let logs = create(&dir);
 
     for count in 1..=250 {
@@ -246,8 +246,9 @@ fn a_log_that_cannot_open_keeps_its_records_in_the_pending_file() {
         {
             let disk = Arc::new(disk.after(loss));
             if replay_again {
-                let dir = open(disk.clone()).unwrap();
-                dir.protect_durable_records();
+                let options =
+                    LogDirOptions { protect_durable_records: true, ..LogDirOptions::new(disk.clone()) };
+                let dir = LogDir::open_replica(ROOT, options).unwrap();
                 assert!(matches!(log(&dir, 0), Err(kseg_log::Error::DurableRecordsCorrupt { .. })));
                 assert_eq!(tags(&log(&dir, 1).unwrap()), [1, 2, 3, 4, 5]);
                 assert!(!has_journal(&*disk));
@@ -343,7 +344,7 @@ fn a_successor_gets_no_records_from_a_journal_that_was_kept() {
         let segments = Fault::on(Call::Write).under(path(&partition(index).to_string())).role("log");
         backend.inject(segments.always().error(Fault::ENOSPC));
     }
-    let dir = LogDir::open_embedded(ROOT.as_ref(), LogDirOptions::new(backend.clone())).unwrap();
+    let dir = LogDir::open_store(ROOT.as_ref(), LogDirOptions::new(backend.clone()), false).unwrap();
 
     assert!(dir.delete(&partition(0)).unwrap() && has_journal(&*backend));
     log(&dir, 0).unwrap_err();

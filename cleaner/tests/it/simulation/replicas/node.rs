@@ -195,7 +195,10 @@ impl Machine {
 
     fn open(&self, backend: Arc<dyn Backend>, scheduler: &Arc<Busy>) -> kseg_log::Result<(LogDir, Arc<Log>)> {
         if !self.setup.is_replicated {
-            let dir = LogDir::open_unreplicated(Path::new(ROOT), backend, &BrokerConfig::default())?;
+            let dir = LogDir::open_unreplicated(
+                Path::new(ROOT),
+                LogDirOptions::new(backend).for_broker(&BrokerConfig::default()),
+            )?;
             if dir.topic("t")?.is_none() {
                 dir.create_topic("t", 1, self.setup.pairs())?;
             }

@@ -9,8 +9,9 @@ use kseg_format::{
 use super::Analysis;
 use crate::error::{Error, Result};
 use crate::kafka::config::{FUTURE_LIMIT_MS, LogConfig};
+use crate::kafka::dir_shared::mode::Mode;
+use crate::kafka::partition::Inner;
 use crate::kafka::partition::append_cache::{AppendCache, rules};
-use crate::kafka::partition::{Inner, Writer};
 use crate::sync::Ordering;
 
 impl Inner {
@@ -18,7 +19,6 @@ impl Inner {
     #[inline(always)]
     pub(super) fn assign_offsets(
         &self,
-        writer: &Writer,
         cache: &mut AppendCache,
         batches: &mut BytesMut,
         seen: &mut Analysis,
@@ -32,7 +32,7 @@ impl Inner {
         }
         cache.rules.leader_epoch = leader_epoch;
         if seen.source_codec != Codec::None {
-            cache.rules.decompressed_limit = self.decompressed_limit(writer);
+            cache.rules.decompressed_limit = self.decompressed_limit;
             self.check_record_sizes(batches, cache.rules.decompressed_limit)?;
         }
 
@@ -61,7 +61,7 @@ impl Inner {
             }
             return Err(self.unexpected_offset(first, seen.last_offset, log_end));
         }
-        if self.is_unreplicated && !self.config().cleanup_policy.compact {
+        if self.mode == Mode::Unreplicated && !self.config().cleanup_policy.compact {
             self.check_consecutive(log_end, batches)?;
         }
         Ok(())

@@ -98,10 +98,10 @@ impl Loading<'_> {
         let reason = reason.text();
         error!(path = %path.display(), position, reason, "recovery refuses to truncate a damaged log");
 
-        if self.log.is_unreplicated || self.mode.surveyor.is_some() {
+        if self.log.mode.is_only_copy() {
             Error::RecoveryRefused { path, position, offset, reason }
         } else {
-            // The users of a `LogDir` match this variant, which cannot get another field.
+            // The users of a replica match this variant, which cannot get another field.
             Error::DurableRecordsCorrupt { path, position, offset }
         }
     }
@@ -116,13 +116,13 @@ impl Loading<'_> {
             is_compacted: log.config().cleanup_policy.compact,
         };
 
-        let rules = if log.is_unreplicated { DirRules::EMBEDDED } else { log.dir_rules() };
+        let rules = if log.is_alone() { DirRules::EMBEDDED } else { log.dir_rules() };
         let Some(reason) = judge_gap(self.mode, rules, &facts) else { return false };
 
         // `Log::open_replica` may have accepted the gap, unless the checkpoint shows that the batch used to end without it.
         let gap = offset..facts.last_batch.start;
         let end_without_gap = facts.last_batch.end.get() - (gap.end.get() - gap.start.get());
-        if log.is_unreplicated && end_without_gap != self.recovery_point.get() {
+        if log.is_alone() && end_without_gap != self.recovery_point.get() {
             self.report.lost_offsets.push(gap);
             return false;
         }

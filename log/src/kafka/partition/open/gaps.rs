@@ -61,7 +61,7 @@ impl Loading<'_> {
         let log = self.log;
         // An interrupted restart leaves the epochs and the log start of the earlier records.
         let has_swapped = !self.report.completed.is_empty();
-        if !log.is_unreplicated || log.is_tiered() || has_swapped {
+        if !log.is_alone() || log.is_tiered() || has_swapped {
             return Ok(());
         }
 
@@ -87,7 +87,7 @@ impl Loading<'_> {
     /// Checks the recovered segments, which reach `end` if there are any.
     pub(super) fn check_offsets_of_unreplicated(&self, end: Option<Offset>) -> Result<()> {
         let log = self.log;
-        if !log.is_unreplicated {
+        if !log.is_alone() {
             return Ok(());
         }
 

@@ -10,6 +10,7 @@ use kseg_format::{
     Batch, BatchOptions, LeaderEpoch, Offset, Producer, RecordBatchBuilder, TimestampType, Uuid,
 };
 
+use super::Truncation;
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::Log;
@@ -42,7 +43,7 @@ impl Drop for Exclusive<'_> {
 impl Log {
     /// Removes the records from `offset` on, and keeps all earlier ones. Returns `false` if `offset` is at or above the log end.
     ///
-    /// Unlike [`truncate_to`](Self::truncate_to), it replaces a batch that contains `offset` with a shorter one, at the cost of
+    /// Unlike a replica's [`truncate_to`](Self::truncate_to), it replaces a batch that contains `offset` with a shorter one, at the cost of
     /// four more syncs. No crash loses a record below `offset`. During the call, appends and deletions by other threads fail with
     /// [`Error::Busy`], and a concurrent reader can briefly miss the records of that batch.
     ///
@@ -62,14 +63,14 @@ impl Log {
     /// ```
     pub fn truncate_exactly_to(&self, offset: Offset) -> Result<bool> {
         let restart = |start| self.truncate_fully_and_start_at(start, None);
-        self.truncate_exactly_with(offset, |end| self.truncate_to(end), restart)
+        self.truncate_exactly_with(offset, |end| self.truncate_batches(end), restart)
     }
 
-    /// Truncates exactly, with the given forms of `truncate_to` and `truncate_fully_and_start_at`.
+    /// Truncates exactly, with the given forms of `truncate_batches` and `truncate_fully_and_start_at`.
     pub(crate) fn truncate_exactly_with(
         &self,
         offset: Offset,
-        truncate: impl FnOnce(Offset) -> Result<bool>,
+        truncate: impl FnOnce(Offset) -> Result<Truncation>,
         restart: impl FnOnce(Offset) -> Result<()>,
     ) -> Result<bool> {
         hooks::write_tail(&self.inner)?;
@@ -79,7 +80,13 @@ impl Log {
         let truncate = |end| {
             let is_emptied =
                 end > Offset::ZERO && end <= self.log_start_offset() && end < self.log_end_offset();
-            if is_emptied { restart(end).map(|()| true) } else { truncate(end) }
+            if is_emptied {
+                return restart(end).map(|()| true);
+            }
+            match truncate(end)? {
+                Truncation::Done(has_truncated) => Ok(has_truncated),
+                Truncation::InsideBatch => unreachable!("an exact truncation may remove any batch"),
+            }
         };
 
         let Some((base, batch)) = self.shortened_batch(offset)? else { return truncate(offset) };

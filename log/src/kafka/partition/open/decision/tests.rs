@@ -46,6 +46,7 @@ impl Case {
 
             Case {
                 mode: RecoveryMode {
+                    role: Default::default(),
                     protect_durable: flag(0),
                     sync_before_roll: flag(1),
                     on_gap,
