@@ -108,9 +108,8 @@ impl MapBuilder<'_> {
                     let corrupt = |source| Error::corrupt(&path, chunk.at + position as u64, source);
                     let Some(batch) = walk.next() else { break };
                     let batch = batch.map_err(corrupt)?;
-                    if !chunk.verified {
-                        batch.verify().map_err(corrupt)?;
-                    }
+                    let checked = if chunk.verified { Ok(batch.skip_checksum()) } else { batch.verify() };
+                    let batch = Batch::from(checked.map_err(corrupt)?);
                     batch.check_known().map_err(corrupt)?;
                     check_offsets(sealed, &batch).map_err(corrupt)?;
                     if batch.base_offset() >= Some(end) {

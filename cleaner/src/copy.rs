@@ -191,9 +191,6 @@ struct RetentionRules<'k> {
 
 impl RetentionRules<'_> {
     fn judge(&mut self, batch: &Batch<'_>) -> Result<BatchFate, DecodeError> {
-        if !self.verified {
-            batch.verify()?;
-        }
         batch.check_known()?;
         check_offsets(self.sealed, batch)?;
         let useless = if batch.is_control() {
@@ -251,6 +248,10 @@ impl RetentionRules<'_> {
 }
 
 impl Retention for RetentionRules<'_> {
+    fn is_input_verified(&self) -> bool {
+        self.verified
+    }
+
     fn batch(&mut self, batch: &Batch<'_>) -> BatchFate {
         if self.failed.is_some() {
             return BatchFate::Delete;

@@ -87,7 +87,7 @@ fn read_back(log: &Log, written: u64) {
     while next < log.log_end_offset() {
         let fetch = log.read(next, 1 << 20, Isolation::LogEnd, true).unwrap();
         let Some(region) = fetch.region else { break };
-        for batch in Batches::new(&region.to_bytes().unwrap()) {
+        for batch in Batches::partial(&region.to_bytes().unwrap()) {
             let batch = batch.unwrap().verify().unwrap();
             for record in batch.records(&mut Vec::new(), 0).unwrap() {
                 let record = record.unwrap();

@@ -2,10 +2,9 @@ use kseg_format::Batches;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let bytes = std::fs::read("kafka-logs/orders-0/00000000000000000000.log")?;
-    let mut batches = Batches::new(&bytes);
     let mut scratch = Vec::new(); // decompression buffer, limited to 64 MiB below
 
-    for batch in &mut batches {
+    for batch in Batches::new(&bytes) {
         let batch = batch?.verify()?;
         if batch.is_control() {
             continue; // a transaction marker
@@ -14,10 +13,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             let record = record?;
             println!("offset {}: {}", record.offset(), record.value().unwrap_or_default().escape_ascii());
         }
-    }
-
-    if !batches.rest().is_empty() {
-        return Err(format!("incomplete batch at position {}", batches.position()).into());
     }
     Ok(())
 }

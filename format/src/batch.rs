@@ -33,12 +33,20 @@ const BUFFERED_MAX: usize = 16 << 20;
 /// A borrowed view of a complete batch of any format version. A legacy message (magic 0 or 1) also counts as
 /// a batch.
 ///
-/// The framing and the header length are valid, but the checksum is not checked until
-/// [`verify`](Batch::verify) is called. Dereferences to [`BatchHeader`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The framing and the header length are valid. [`verify`](Batch::verify) checks the checksum, and so does each call that
+/// decodes records. Dereferences to [`BatchHeader`].
+#[derive(Clone, Copy, Eq, Debug)]
 pub struct Batch<'a> {
     header: BatchHeader,
     bytes: &'a [u8],
+    /// Whether it comes from a [`CheckedBatch`].
+    is_checked: bool,
+}
+
+impl PartialEq for Batch<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
+    }
 }
 
 impl<'a> Batch<'a> {
@@ -50,7 +58,7 @@ impl<'a> Batch<'a> {
     pub fn parse(bytes: &'a [u8]) -> Result<Batch<'a>, DecodeError> {
         let header = BatchHeader::read(bytes)?;
         match bytes.get(..header.size()) {
-            Some(bytes) => Ok(Batch { header, bytes }),
+            Some(bytes) => Ok(Batch { header, bytes, is_checked: false }),
             None => Err(short("batch", header.size(), bytes.len())),
         }
     }
@@ -66,7 +74,7 @@ impl<'a> Batch<'a> {
     #[inline(always)]
     pub(crate) fn whole_v2(bytes: &'a [u8], limit: i32) -> Option<Batch<'a>> {
         let header = BatchHeader::read_fast(bytes.first_chunk()?, limit)?;
-        Some(Batch { header, bytes: bytes.get(..header.size())? })
+        Some(Batch { header, bytes: bytes.get(..header.size())?, is_checked: false })
     }
 
     /// Returns the batch header.
@@ -84,18 +92,28 @@ impl<'a> Batch<'a> {
     /// Verifies the checksum: CRC-32C starting at the attributes for magic 2, or CRC-32 starting at the magic
     /// byte for legacy messages.
     ///
-    /// The checksum does not cover the base offset, the leader epoch or a legacy message's offset.
+    /// The checksum does not cover the base offset, the leader epoch or a legacy message's offset. It is not computed again
+    /// for a batch that was converted from a [`CheckedBatch`].
     ///
     /// # Errors
     /// [`DecodeError::Checksum`] if the checksum does not match.
     #[inline]
     pub fn verify(self) -> Result<CheckedBatch<'a>, DecodeError> {
-        let computed = crc::of_batch(self.header.magic(), self.bytes);
-        if computed == self.header.crc() {
-            Ok(CheckedBatch { batch: self })
-        } else {
-            Err(self.wrong_checksum(computed))
+        if !self.is_checked {
+            let computed = crc::of_batch(self.header.magic(), self.bytes);
+            if computed != self.header.crc() {
+                return Err(self.wrong_checksum(computed));
+            }
         }
+        Ok(self.skip_checksum())
+    }
+
+    /// Accepts the batch without computing its checksum. If it is damaged, decoding can then return wrong records.
+    ///
+    /// Use this for bytes that were just built or verified, as by [`verified_len`](crate::verified_len), or to show damage.
+    #[inline]
+    pub fn skip_checksum(self) -> CheckedBatch<'a> {
+        CheckedBatch { batch: Batch { is_checked: true, ..self } }
     }
 
     #[cold]
@@ -122,7 +140,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Returns an iterator over the records.
+    /// Verifies the checksum, and returns an iterator over the records.
     ///
     /// Uncompressed records are borrowed from the batch, and `scratch` is unused. A compressed payload is
     /// fully decompressed into `scratch`, replacing its contents, up to `limit` bytes. Reusing `scratch`
@@ -132,6 +150,7 @@ impl<'a> Batch<'a> {
     /// header's record count is 0, the payload is ignored.
     ///
     /// # Errors
+    /// - [`DecodeError::Checksum`] if the batch is damaged.
     /// - [`DecodeError::UnknownCodec`] or [`DecodeError::CodecDisabled`] if the codec is unavailable.
     /// - [`DecodeError::Codec`] if decompression fails, or [`DecodeError::TooLarge`] if the output exceeds
     ///   `limit`.
@@ -145,27 +164,20 @@ impl<'a> Batch<'a> {
     where
         'a: 's,
     {
-        let inner = match self.header.magic() {
-            Magic::V2 => Inner::V2(V2Records::open(self, scratch, limit)?),
-            _ if self.header.attributes().is_compressed() => {
-                Inner::Wrapped(legacy::Wrapped::open(self, scratch, limit)?)
-            }
-            _ => Inner::Single(legacy::Single::open(self)),
-        };
-        Ok(Records::new(inner))
+        self.verify()?.records(scratch, limit)
     }
 
-    /// Returns a stream that decompresses records on demand, keeping only part of the batch in memory.
+    /// Verifies the checksum, and returns a stream that decompresses records on demand, keeping only part of them in memory.
     /// `limit` is the maximum total decompressed size in bytes.
     ///
     /// # Errors
     /// Same as [`records`](Batch::records), except that errors later in the payload are returned by the
     /// stream.
     pub fn stream_records(&self, limit: usize) -> Result<RecordStream<'a>, DecodeError> {
-        RecordStream::open(self, limit)
+        self.verify()?.stream_records(limit)
     }
 
-    /// Returns the records in bounded memory. `limit` is the maximum total decompressed size in bytes.
+    /// Verifies the checksum, and returns the records in bounded memory. `limit` is the maximum total decompressed size in bytes.
     ///
     /// Up to 16 MiB are decompressed into `scratch` at once, as by [`records`](Batch::records). A larger batch is
     /// read as by [`stream_records`](Batch::stream_records), which needs memory for its largest record.
@@ -181,11 +193,7 @@ impl<'a> Batch<'a> {
     where
         'a: 's,
     {
-        match self.records(scratch, limit.min(BUFFERED_MAX)) {
-            Ok(records) => Ok(RecordStream::over(records)),
-            Err(error) if error.is_limit() && limit > BUFFERED_MAX => RecordStream::open(self, limit),
-            Err(error) => Err(error),
-        }
+        self.verify()?.scan_records(scratch, limit)
     }
 
     /// Returns the stored and the computed checksum of each message in a compressed legacy message. Any other batch
@@ -212,10 +220,10 @@ impl Deref for Batch<'_> {
     }
 }
 
-/// A batch that passed [`Batch::verify`]. Its records may still be malformed.
+/// A batch from [`Batch::verify`] or [`Batch::skip_checksum`]. Its records may still be malformed.
 ///
-/// It gives the same access to the header and records as [`Batch`]. It has no `verify` method, which prevents
-/// computing the checksum twice by accident:
+/// It gives the same access to the header and records as [`Batch`]. It never computes the checksum, and has no
+/// `verify` method:
 ///
 /// ```compile_fail,E0599
 /// fn verify_again(batch: kseg_format::CheckedBatch<'_>) -> bool {
@@ -259,7 +267,15 @@ impl<'a> CheckedBatch<'a> {
     where
         'a: 's,
     {
-        self.batch.records(scratch, limit)
+        let batch = &self.batch;
+        let inner = match batch.magic() {
+            Magic::V2 => Inner::V2(V2Records::open(batch, scratch, limit)?),
+            _ if batch.attributes().is_compressed() => {
+                Inner::Wrapped(legacy::Wrapped::open(batch, scratch, limit)?)
+            }
+            _ => Inner::Single(legacy::Single::open(batch)),
+        };
+        Ok(Records::new(inner))
     }
 
     /// Returns a stream that decompresses records on demand, up to `limit` bytes in total.
@@ -267,7 +283,7 @@ impl<'a> CheckedBatch<'a> {
     /// # Errors
     /// See [`Batch::stream_records`].
     pub fn stream_records(&self, limit: usize) -> Result<RecordStream<'a>, DecodeError> {
-        self.batch.stream_records(limit)
+        RecordStream::open(&self.batch, limit)
     }
 
     /// Returns the records in bounded memory, up to `limit` decompressed bytes in total.
@@ -283,7 +299,11 @@ impl<'a> CheckedBatch<'a> {
     where
         'a: 's,
     {
-        self.batch.scan_records(scratch, limit)
+        match self.records(scratch, limit.min(BUFFERED_MAX)) {
+            Ok(records) => Ok(RecordStream::over(records)),
+            Err(error) if error.is_limit() && limit > BUFFERED_MAX => self.stream_records(limit),
+            Err(error) => Err(error),
+        }
     }
 }
 
@@ -297,7 +317,7 @@ impl Deref for CheckedBatch<'_> {
 }
 
 impl<'a> From<CheckedBatch<'a>> for Batch<'a> {
-    /// Converts a verified batch back to a plain [`Batch`].
+    /// Converts a verified batch back to a [`Batch`], which is not verified again.
     #[inline]
     fn from(checked: CheckedBatch<'a>) -> Batch<'a> {
         checked.batch

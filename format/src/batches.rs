@@ -4,14 +4,15 @@ use std::hint::black_box;
 use std::iter::FusedIterator;
 
 use crate::batch::Batch;
-use crate::batch::header::{LENGTH, LOG_OVERHEAD, i32_at};
+use crate::batch::header::{LENGTH, HEADER_UP_TO_MAGIC, LOG_OVERHEAD, i32_at, short};
 use crate::error::{DecodeError, Expected, Found, Place};
 use crate::framing::first_batch_size;
 
-/// An iterator over the batches in a buffer. It does not verify checksums.
+/// An iterator over the batches in a buffer. A batch's checksum is verified when its records are decoded.
 ///
-/// Iteration ends without an error at an incomplete trailing batch. It ends with an error in these cases:
+/// Iteration ends with an error in these cases:
 ///
+/// - The last batch is incomplete, unless the iterator is [`partial`](Self::partial).
 /// - The length field is below 14 or above the limit. This is detected as soon as 12 bytes are available.
 /// - The batch size does not fit in an `i32`.
 /// - The magic is not 0, 1 or 2.
@@ -28,7 +29,10 @@ use crate::framing::first_batch_size;
 ///     builder.finish(&mut bytes)?;
 /// }
 /// // The second batch lacks its last byte.
-/// let mut batches = Batches::new(&bytes[..bytes.len() - 1]);
+/// let fetched = &bytes[..bytes.len() - 1];
+/// assert!(Batches::new(fetched).last().unwrap().is_err());
+///
+/// let mut batches = Batches::partial(fetched);
 /// let first = batches.next().unwrap()?.verify()?;
 /// assert!(batches.next().is_none());
 /// assert_eq!((batches.position(), batches.rest().len()), (first.size(), first.size() - 1));
@@ -43,6 +47,8 @@ pub struct Batches<'a> {
     /// The total length of the buffer.
     len: usize,
     limit: i32,
+    /// Whether an incomplete batch ends the iteration without an error.
+    is_partial: bool,
     ended: bool,
     /// The size of the last batch read on the fast path.
     size: usize,
@@ -51,16 +57,24 @@ pub struct Batches<'a> {
 }
 
 impl<'a> Batches<'a> {
-    /// Creates an iterator over the batches in `bytes`.
+    /// Creates an iterator over `bytes`, which must be whole batches.
     #[inline]
     pub fn new(bytes: &'a [u8]) -> Batches<'a> {
         Batches::with_limit(bytes, i32::MAX)
     }
 
-    /// Creates an iterator that fails at the first batch whose length field exceeds `limit`.
+    /// Creates an iterator that ends without an error at an incomplete batch, as at the size limit of a fetch.
+    ///
+    /// A damaged length looks the same. Continue with a fetch after the last batch, and do not take it for the end of the log.
+    #[inline]
+    pub fn partial(bytes: &'a [u8]) -> Batches<'a> {
+        Batches { is_partial: true, ..Batches::new(bytes) }
+    }
+
+    /// Works like [`new`](Self::new), and also fails at the first batch whose length field exceeds `limit`.
     #[inline]
     pub fn with_limit(bytes: &'a [u8], limit: i32) -> Batches<'a> {
-        Batches { rest: bytes, len: bytes.len(), limit, ended: false, size: 0, same_size: 0 }
+        Batches { rest: bytes, len: bytes.len(), limit, is_partial: false, ended: false, size: 0, same_size: 0 }
     }
 
     /// Returns the byte position of the next batch or, after an error, of the invalid batch.
@@ -97,7 +111,7 @@ impl<'a> Batches<'a> {
 /// Parses the first batch in `rest` on the slow path. By-value arguments and a distinct return type let the
 /// caller keep the iterator and its batch in registers.
 #[inline(never)]
-fn read_slow(rest: &[u8], limit: i32) -> Result<Option<Batch<'_>>, DecodeError> {
+fn read_slow(rest: &[u8], limit: i32, is_partial: bool) -> Result<Option<Batch<'_>>, DecodeError> {
     if let Some(size) = rest.get(LENGTH..LOG_OVERHEAD) {
         let size = i64::from(i32_at(size, 0));
         if size > i64::from(limit) {
@@ -109,7 +123,9 @@ fn read_slow(rest: &[u8], limit: i32) -> Result<Option<Batch<'_>>, DecodeError> 
             ));
         }
     }
-    let Some(size) = first_batch_size(rest)? else { return Ok(None) };
+
+    let incomplete = |needed| if is_partial { Ok(None) } else { Err(short("batch", needed, rest.len())) };
+    let Some(size) = first_batch_size(rest)? else { return incomplete(HEADER_UP_TO_MAGIC) };
     if size > i32::MAX as u64 {
         return Err(DecodeError::illegal(
             "batch length",
@@ -119,7 +135,7 @@ fn read_slow(rest: &[u8], limit: i32) -> Result<Option<Batch<'_>>, DecodeError> 
         ));
     }
     if size > rest.len() as u64 {
-        return Ok(None);
+        return incomplete(size as usize);
     }
     Batch::parse(rest).map(Some)
 }
@@ -140,7 +156,7 @@ impl<'a> Iterator for Batches<'a> {
             self.ended = true;
             return None;
         }
-        let item = read_slow(self.rest, self.limit).transpose();
+        let item = read_slow(self.rest, self.limit, self.is_partial).transpose();
         match &item {
             Some(Ok(batch)) => self.rest = &self.rest[batch.size()..],
             _ => self.ended = true,

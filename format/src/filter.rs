@@ -45,6 +45,11 @@ pub enum BatchFate {
 
 /// A policy that decides which batches and records a [`BatchFilter`] keeps.
 pub trait Retention {
+    /// Returns `true` if the caller has verified the checksums of the input. By default, the filter verifies each batch.
+    fn is_input_verified(&self) -> bool {
+        false
+    }
+
     /// Returns the action to take for `batch`.
     fn batch(&mut self, batch: &Batch<'_>) -> BatchFate;
 
@@ -199,10 +204,13 @@ impl BatchFilter {
     ) -> Result<Filtered, FilterError> {
         let start = out.len();
         let mut done = Filtered::default();
-        let mut walk = Batches::new(batches);
+        let is_verified = retention.is_input_verified();
+        let mut walk = Batches::partial(batches);
         while let Some(batch) = walk.next() {
             let position = done.bytes_read;
-            let batch = batch.map_err(|source| FilterError::Decode { position, source })?;
+            let checked = if is_verified { batch.map(Batch::skip_checksum) } else { batch.and_then(Batch::verify) };
+            let batch = Batch::from(checked.map_err(|source| FilterError::Decode { position, source })?);
+
             let before = out.len();
             if let Err(fault) = self.one(&batch, retention, out, &mut done) {
                 out.truncate(before);

@@ -154,12 +154,12 @@ fn starts_with_checksum(bytes: &[u8]) -> bool {
 }
 
 fn decode_records(bytes: &[u8]) -> Result<(), DecodeError> {
-    Batch::parse(bytes)?.records(&mut Vec::new(), BATCH_BYTES_MAX)?.try_for_each(|record| record.map(drop))
+    Batch::parse(bytes)?.skip_checksum().records(&mut Vec::new(), BATCH_BYTES_MAX)?.try_for_each(|record| record.map(drop))
 }
 
 fn control_type(batch: &Batch<'_>) -> Option<NewerFormat> {
     let mut scratch = Vec::new();
-    let record = batch.records(&mut scratch, BATCH_BYTES_MAX).ok()?.next()?.ok()?;
+    let record = batch.skip_checksum().records(&mut scratch, BATCH_BYTES_MAX).ok()?.next()?.ok()?;
     match ControlKey::parse(record.key()?).ok()?.kind {
         ControlType::Unknown(id @ 0..) => Some(NewerFormat::new("control record type", id)),
         _ => None,

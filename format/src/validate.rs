@@ -50,6 +50,8 @@ use rules::check_batch;
 /// On success, `batches` holds the data to store, either updated in place or rebuilt. Rebuilding a batch with
 /// no records leaves it empty. On error, its contents are unspecified.
 ///
+/// Call [`scan_append`] first, which verifies the checksums.
+///
 /// # Errors
 /// - [`ValidationError::Batch`] if a batch is invalid as a whole.
 /// - [`ValidationError::Records`] if records violate `rules`.
@@ -140,8 +142,8 @@ fn assign_decoded(
     }
     let level = rules.target_codec.and_then(|codec| rules.levels.of(codec));
     let mut rebuilt = Rebuilt::new(&head, first, (target_codec, level), rules);
-    for batch in Batches::new(batches) {
-        batch?.stream_records(rules.decompressed_limit)?.try_for_each(|record| rebuilt.append(record))?;
+    for batch in Batches::partial(batches) {
+        batch?.skip_checksum().stream_records(rules.decompressed_limit)?.try_for_each(|record| rebuilt.append(record))?;
     }
     let assigned = rebuilt.replace(batches, rules)?;
     Ok(Assigned { temporary_bytes: walk.uncompressed + assigned.temporary_bytes, ..assigned })
@@ -156,12 +158,12 @@ fn convert(
     rules: &LeaderRules,
 ) -> Result<Assigned, ValidationError> {
     let mut rebuilt = Rebuilt::new(head, first, (Codec::None, None), rules);
-    for batch in Batches::new(batches) {
+    for batch in Batches::partial(batches) {
         let batch = batch?;
         check_batch(head, batch.header(), rules.origin)?;
         let checks = rules.record_checks(batch.header());
         // A message is a batch of one record.
-        batch.stream_records(rules.decompressed_limit)?.try_for_each(|record| {
+        batch.skip_checksum().stream_records(rules.decompressed_limit)?.try_for_each(|record| {
             match checks.fault(record.key.is_some(), record.timestamp) {
                 Some(kind) => {
                     Err(ValidationError::Records { faults: vec![RecordFault { batch_index: 0, kind }] })
@@ -184,7 +186,7 @@ fn only_batch(bytes: &[u8], source_codec: Codec) -> Result<Batch<'_>, Validation
 
 #[inline(never)]
 fn first_batch(bytes: &[u8], source_codec: Codec) -> Result<Batch<'_>, ValidationError> {
-    let mut batches = Batches::new(bytes);
+    let mut batches = Batches::partial(bytes);
     let Some(batch) = batches.next().transpose()? else {
         return Err(ValidationError::batch(BatchFault::Missing));
     };
@@ -272,7 +274,7 @@ struct RecordValidator<'r> {
 
 impl RecordValidator<'_> {
     fn all(&mut self, bytes: &[u8], head: &BatchHeader) -> Result<(), ValidationError> {
-        for batch in Batches::new(bytes) {
+        for batch in Batches::partial(bytes) {
             let batch = batch?;
             check_batch(head, batch.header(), self.rules.origin)?;
             self.uncompressed += BATCH_OVERHEAD as u64;
@@ -290,7 +292,7 @@ impl RecordValidator<'_> {
     fn records(&mut self, batch: &Batch<'_>, faults: &mut Faults) -> Result<(), ValidationError> {
         let checks = self.rules.record_checks(batch.header());
         let mut index = 0;
-        batch.stream_records(self.rules.decompressed_limit)?.try_for_each(
+        batch.skip_checksum().stream_records(self.rules.decompressed_limit)?.try_for_each(
             #[inline(always)]
             |record| {
                 self.uncompressed += u64::from(record.size);

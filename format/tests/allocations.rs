@@ -192,7 +192,7 @@ fn scratch_is_reused_for_compressed_batches() {
 /// Returns the peak memory used to stream `count` records from offset `first`, with values of `len` bytes.
 #[track_caller]
 fn held(batch: &[u8], first: i64, count: usize, len: usize) -> u64 {
-    let batch = Batch::parse(batch).unwrap();
+    let batch = Batch::parse(batch).unwrap().skip_checksum();
     let info = measure(|| {
         let mut stream = batch.stream_records(1 << 30).unwrap();
         for offset in (first..).take(count) {

@@ -16,6 +16,8 @@ pub(crate) fn cursor(bytes: &[u8]) {
     let from = Offset::new(bytes.last().copied().unwrap_or(0).into());
     let (mut cursor, mut scratch, mut start) = (RecordCursor::default(), Vec::new(), 0);
     for batch in Batches::new(bytes).map_while(Result::ok) {
+        // Few inputs have a valid checksum.
+        let batch = kseg_format::Batch::from(batch.skip_checksum());
         let opened = cursor.open(&batch, bytes, start, from, DECOMPRESSED_LIMIT);
         start += batch.size();
         let records = batch.records(&mut scratch, DECOMPRESSED_LIMIT);

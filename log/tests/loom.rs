@@ -55,7 +55,7 @@ fn bases(log: &Log, from: i64) -> Vec<i64> {
     let fetch = log.read(Offset::new(from), 1 << 20, Isolation::LogEnd, true).expect("a read");
     let Some(region) = fetch.region else { return Vec::new() };
     let bytes = region.to_bytes().expect("bytes");
-    let mut walk = Batches::new(&bytes);
+    let mut walk = Batches::partial(&bytes);
     let bases = walk
         .by_ref()
         .map(|b| {

@@ -120,7 +120,7 @@ impl Segment {
             NEXT_UNKNOWN => self.read_append_offset()?,
             known => Offset::new(known as i64),
         };
-        let (mut walk, mut first) = (Batches::new(batches), None);
+        let (mut walk, mut first) = (Batches::partial(batches), None);
         loop {
             let at = walk.position();
             let Some(batch) = walk.next() else {

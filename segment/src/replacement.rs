@@ -93,7 +93,7 @@ impl Replacement {
             let room = index.max_entries().saturating_sub(1).saturating_sub(index.entries());
             Ok((room, index.last_entry().timestamp))
         })?;
-        let mut walk = Batches::new(batches);
+        let mut walk = Batches::partial(batches);
         loop {
             let at = walk.position();
             let Some(batch) = walk.next() else { return Ok(at) };

@@ -171,7 +171,7 @@ impl Reader for LogRead {
             let got = region.read_at(&mut self.buffer[..region.len()], 0)?;
             &self.buffer[..got]
         };
-        let mut batches = Batches::new(bytes);
+        let mut batches = Batches::partial(bytes);
         let mut next = None;
         for batch in batches.by_ref() {
             let batch = batch?;

@@ -133,7 +133,7 @@ impl Work for Recovery {
             if let Some(region) = fetch.region {
                 region.copy_into(&mut bytes)?;
             }
-            let mut batches = kseg_format::Batches::new(&bytes);
+            let mut batches = kseg_format::Batches::partial(&bytes);
             let mut next = at;
             for batch in batches.by_ref() {
                 next = batch?.next_offset();

@@ -249,7 +249,7 @@ impl Fixture {
     fn each<T>(&self, mut f: impl FnMut(&Batch<'_>) -> T) -> Vec<T> {
         let mut out = Vec::new();
         for bytes in self.bytes() {
-            for batch in Batches::new(&bytes) {
+            for batch in Batches::partial(&bytes) {
                 out.push(f(&batch.unwrap()));
             }
         }

@@ -321,7 +321,7 @@ fn offset_overflow_starts_a_new_output_segment() {
     assert_eq!(round.end, Some(fixture.log.log_end_offset()));
     assert_eq!(fixture.offsets(), [6, 8, far + 2, far + 3, far + 6, far + 7, far + 8]);
     for (base, bytes) in fixture.segments().into_iter().zip(fixture.bytes()) {
-        for batch in kseg_format::Batches::new(&bytes) {
+        for batch in kseg_format::Batches::partial(&bytes) {
             assert!(batch.unwrap().last_offset().get() - base <= MAX);
         }
     }

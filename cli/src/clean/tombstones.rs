@@ -108,7 +108,7 @@ fn count(log: &Log, clean_end: Offset, end: Offset, now: Timestamp) -> Result<To
         let (bytes, from) = (region.to_bytes().map_err(kseg_log::Error::from)?, next);
         let corrupt =
             |error| Error::invalid(log.dir(), format!("cannot read a batch after offset {from}: {error}"));
-        for batch in Batches::new(&bytes) {
+        for batch in Batches::partial(&bytes) {
             let batch = batch.map_err(corrupt)?;
             let header = batch.header();
             next = header.next_offset();

@@ -75,7 +75,7 @@ pub(super) fn largest_timestamp(batch: &FileBatch<'_>) -> Result<i64, Abort> {
     let mut largest = -1;
     let mut scratch = Vec::new();
     let mut records =
-        Batch::parse(&bytes).map_err(failed)?.scan_records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)?;
+        Batch::parse(&bytes).map_err(failed)?.skip_checksum().scan_records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)?;
     while let Some(record) = records.next() {
         largest = largest.max(timestamp(&record.map_err(failed)?));
     }
@@ -125,7 +125,8 @@ struct RecordLines<'o> {
 impl RecordLines<'_> {
     fn print(&mut self, batch: &FileBatch<'_>, bytes: &[u8], out: &mut impl Write) -> Result<(), Abort> {
         let mut scratch = std::mem::take(&mut self.scratch);
-        let parsed = Batch::parse(bytes).map_err(failed)?;
+        // Kafka's tool also prints the records of a damaged batch.
+        let parsed = Batch::from(Batch::parse(bytes).map_err(failed)?.skip_checksum());
         let mut kind = if batch.is_legacy() {
             let header = batch.legacy_header()?;
             let checksum = (legacy::is_valid(bytes, header.crc()), header.crc());

@@ -85,6 +85,7 @@ impl Pages {
         let (sender, full_pages) = mpsc::channel();
         let read = move || {
             let batch = Batch::parse(&bytes).map_err(|error| Error::batch(&path, position, None, &error))?;
+            let batch = batch.skip_checksum().into();
             let turn = |page: &mut Page| sender.send(mem::take(page)).is_ok() && requested.recv().is_ok();
             let mut page = Page::new();
             if requested.recv().is_ok() {

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use super::{Inner, V2Records};
-use crate::batch::Batch;
 use crate::batch::header::BATCH_OVERHEAD;
+use crate::batch::{Batch, CheckedBatch};
 use crate::codec::Magic;
 use crate::error::DecodeError;
 use crate::legacy::read::{Single, Wrapped};
@@ -34,7 +34,7 @@ enum Legacy {
 }
 
 impl RecordCursor {
-    /// Moves to the first record at or after `from` in `batch`, which was parsed from `buffer[start..]`.
+    /// Verifies `batch`, which was parsed from `buffer[start..]`, and moves to its first record at or after `from`.
     /// `limit` is the maximum decompressed size. After an error, the cursor is empty.
     #[inline(always)]
     pub fn open(
@@ -45,13 +45,15 @@ impl RecordCursor {
         from: Offset,
         limit: usize,
     ) -> Result<(), DecodeError> {
+        let batch = batch.verify().inspect_err(|_| self.clear())?;
+
         let count = batch.raw_records_count();
         if batch.magic() != Magic::V2
             || batch.attributes().is_compressed()
             || count <= 0
             || batch.base_offset() < Some(from)
         {
-            return self.open_slow(*batch, buffer, start, from, limit);
+            return self.open_slow(batch, buffer, start, from, limit);
         }
 
         let payload = &batch.as_bytes()[BATCH_OVERHEAD..];
@@ -65,7 +67,7 @@ impl RecordCursor {
     #[inline(never)]
     fn open_slow(
         &mut self,
-        batch: Batch<'_>,
+        batch: CheckedBatch<'_>,
         buffer: &[u8],
         start: usize,
         from: Offset,

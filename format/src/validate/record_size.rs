@@ -25,7 +25,7 @@ pub fn check_record_sizes(
     record_limit: usize,
     batch_limit: usize,
 ) -> Result<(), ValidationError> {
-    for batch in Batches::new(batches) {
+    for batch in Batches::partial(batches) {
         let batch = batch?;
         let oversized = match batch.codec()? {
             Codec::None => None,

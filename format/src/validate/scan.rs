@@ -59,7 +59,7 @@ pub struct Scanned {
 /// Source: Kafka `UnifiedLog.analyzeAndValidateRecords`.
 pub fn scan_append(batches: &[u8], rules: &ScanRules) -> Result<Option<Scanned>, ScanError> {
     let mut seen: Option<Scanned> = None;
-    let mut walk = Batches::new(batches);
+    let mut walk = Batches::partial(batches);
     loop {
         let position = walk.position();
         let decode = |source| ScanError::Decode { position, source };

@@ -185,13 +185,13 @@ fn truncated_batch_ends_iteration_without_an_error() {
     for kept in [99, 60, 17, 16, 12, 11] {
         let mut bytes = batch.to_vec();
         bytes.extend_from_slice(&batch[..kept]);
-        let mut walk = Batches::new(&bytes);
+        let mut walk = Batches::partial(&bytes);
         assert_eq!(walk.next().unwrap().unwrap().size(), 100);
         assert!(walk.next().is_none());
         assert_eq!((walk.position(), walk.rest().len()), (100, kept));
         if kept >= 12 {
             bytes[108..112].copy_from_slice(&13i32.to_be_bytes());
-            let mut walk = Batches::new(&bytes);
+            let mut walk = Batches::partial(&bytes);
             assert!(walk.next().unwrap().is_ok());
             assert_eq!(walk.next().unwrap().unwrap_err().kafka_name(), "CorruptRecordException");
             assert!(walk.next().is_none());
@@ -239,7 +239,7 @@ fn checksum_error_names_the_batch_and_iteration_continues() {
     assert_eq!(bytes.len(), 3000);
     let stored = Batch::parse(&bytes[1000..]).unwrap().crc();
     bytes[1500] ^= 1;
-    let mut walk = Batches::new(&bytes);
+    let mut walk = Batches::partial(&bytes);
     assert!(walk.next().unwrap().unwrap().verify().is_ok());
     let position = walk.position();
     let error = walk.next().unwrap().unwrap().verify().unwrap_err();

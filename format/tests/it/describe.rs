@@ -17,7 +17,7 @@ pub(crate) fn from_base64(value: &Value) -> Option<Vec<u8>> {
 
 /// All batches, header fields first, or the first error of any.
 pub(crate) fn describe(bytes: &[u8]) -> Result<Value, DecodeError> {
-    let mut batches = Batches::new(bytes);
+    let mut batches = Batches::partial(bytes);
     let mut described = Vec::new();
     loop {
         let position = batches.position();

@@ -13,7 +13,7 @@ fn two() -> Vec<u8> {
 /// Returns the number of batches read and the error that ends the iteration, if any.
 fn walk(bytes: &[u8]) -> (usize, Option<&'static str>) {
     let mut count = 0;
-    for batch in Batches::new(bytes) {
+    for batch in Batches::partial(bytes) {
         match batch {
             Ok(_) => count += 1,
             Err(error) => return (count, Some(error.kafka_name())),
@@ -208,7 +208,49 @@ fn slices_iterate_like_the_whole_buffer() {
     assert_eq!(bases(&bytes[2 * first..][..first]), [6]);
     assert_eq!(bases(&bytes[0..0]), [0i64; 0]);
     assert!(bytes.get(bytes.len() + 1..).is_none() && bytes.get(first..usize::MAX).is_none());
-    let mut walk = Batches::new(&bytes);
+    let mut walk = Batches::partial(&bytes);
     walk.next();
     assert_eq!((walk.position(), bases(walk.rest())), (first, vec![3, 6, 9]));
+}
+
+#[test]
+fn no_decoder_returns_a_record_after_a_changed_bit() {
+    use kseg_format::{Batch, BatchOptions, DecodeError, Offset, RecordBatchBuilder, RecordCursor};
+
+    let mut builder = RecordBatchBuilder::new(BatchOptions::default());
+    let mut bytes = bytes::BytesMut::new();
+    builder.append(None, None, Some(b"value"), &[]).unwrap();
+    builder.finish(&mut bytes).unwrap();
+    let last_letter = bytes.len() - 2;
+    bytes[last_letter] ^= 1;
+
+    let batch = Batch::parse(&bytes).unwrap();
+    let errors = [
+        batch.records(&mut Vec::new(), 0).err(),
+        batch.scan_records(&mut Vec::new(), 0).err(),
+        batch.stream_records(0).err(),
+        RecordCursor::default().open(&batch, &bytes, 0, Offset::ZERO, 0).err(),
+    ];
+    assert!(errors.iter().all(|error| matches!(error, Some(DecodeError::Checksum { .. }))), "{errors:?}");
+
+    // A checked batch is not verified again.
+    let mut scratch = Vec::new();
+    let record = Batch::from(batch.skip_checksum()).records(&mut scratch, 0).unwrap().next().unwrap();
+    assert_eq!(record.unwrap().value(), Some(&b"valud"[..]));
+}
+
+#[test]
+fn only_a_partial_walk_ends_without_an_error_inside_a_batch() {
+    let mut builder = kseg_format::RecordBatchBuilder::new(Default::default());
+    let mut bytes = bytes::BytesMut::new();
+    for _ in 0..2 {
+        builder.append(None, None, Some(b"value"), &[]).unwrap();
+        builder.finish(&mut bytes).unwrap();
+    }
+
+    let results = |batches: Batches<'_>| Vec::from_iter(batches.map(|batch| batch.is_ok()));
+    for len in bytes.len() / 2 + 1..bytes.len() {
+        assert_eq!(results(Batches::new(&bytes[..len])), [true, false], "{len}");
+        assert_eq!(results(Batches::partial(&bytes[..len])), [true], "{len}");
+    }
 }

@@ -18,7 +18,7 @@ const SMALL: usize = 1 << 16;
 pub(crate) fn walk(bytes: &[u8]) {
     let _ = BatchHeader::read(bytes);
     let mut at = 0;
-    for batch in Batches::new(bytes) {
+    for batch in Batches::partial(bytes) {
         let Ok(batch) = batch else { break };
         let rest = &bytes[at..];
         match frame(rest, rest.len() as u64) {
@@ -35,7 +35,7 @@ pub(crate) fn walk(bytes: &[u8]) {
 /// Reads every record of every batch, whole and as a stream, and validates the bytes as a leader would.
 pub(crate) fn decode(bytes: &[u8]) {
     let mut scratch = Vec::new();
-    for batch in Batches::new(bytes) {
+    for batch in Batches::partial(bytes) {
         let Ok(batch) = batch else { break };
         let _ = batch.verify();
         let _ = batch.base_offset_deep(&mut scratch, SMALL);

@@ -103,7 +103,7 @@ fn decoding_accepts_and_rejects_the_same_as_kafka() {
 fn streaming_matches_buffered_decoding() {
     let (mut batches, mut refused) = (0, 0);
     for line in lines() {
-        for batch in Batches::new(&line.bytes) {
+        for batch in Batches::partial(&line.bytes) {
             let Ok(batch) = batch else { continue };
             let mut scratch = Vec::new();
             let whole: Result<Vec<_>, DecodeError> = batch

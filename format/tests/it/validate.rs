@@ -566,6 +566,8 @@ fn wrong_inner_checksum_fails_immediately() {
         bytes.extend(payload);
         let size = bytes.len() as i32 - 12;
         bytes[8..12].copy_from_slice(&size.to_be_bytes());
+        let crc = crc32fast::hash(&bytes[16..]);
+        bytes[12..16].copy_from_slice(&crc.to_be_bytes());
         assert_eq!(records(&bytes).unwrap().len(), 2);
         let error = refused(&bytes, Codec::Gzip, &rules());
         assert_eq!(error.kafka_name(), "CorruptRecordException");

@@ -158,7 +158,7 @@ impl Sample {
         let (mut sample, mut end) = (Sample::default(), base);
         while !sample.is_compacted()
             && let Ok(Some((position, batch))) = reader.next()
-            && batch.verify().is_ok()
+            && let Ok(batch) = batch.verify()
             && batch.header().base_offset().is_none_or(|start| start >= end)
         {
             let header = batch.header();

@@ -113,7 +113,7 @@ pub(super) fn missing_footer(
 ) -> Result<Option<Finding>> {
     let is_footer = |bytes| {
         let (batch, mut scratch) = (Batch::parse(bytes).ok().filter(|batch| batch.is_control())?, Vec::new());
-        let record = batch.records(&mut scratch, 1 << 20).ok()?.last()?.ok()?;
+        let record = batch.skip_checksum().records(&mut scratch, 1 << 20).ok()?.last()?.ok()?;
         Some(ControlKey::parse(record.key()?).ok()?.kind == ControlType::SnapshotFooter)
     };
     let is_complete = match last {

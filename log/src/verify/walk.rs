@@ -150,7 +150,7 @@ impl<'a> Walk<'a> {
         map: impl FnOnce(Record<'_>) -> T,
     ) -> Result<Option<T>> {
         let find = |bytes| -> std::result::Result<_, DecodeError> {
-            let mut records = Batch::parse(bytes)?.stream_records(DECOMPRESSED_MAX)?;
+            let mut records = Batch::parse(bytes)?.skip_checksum().stream_records(DECOMPRESSED_MAX)?;
             while let Some(record) = records.next().transpose()? {
                 if record.offset() >= from {
                     return Ok(Some(map(record)));
@@ -304,7 +304,7 @@ impl<'a> Walk<'a> {
     fn wrong_records(&mut self, position: u64, header: &BatchHeader) -> Result<Option<String>> {
         let mut allowed = header.base_offset().map_or(self.scanner.floor, Offset::get)..span(header).end;
         let mut decode = |bytes| {
-            let mut records = Batch::parse(bytes)?.stream_records(DECOMPRESSED_MAX)?;
+            let mut records = Batch::parse(bytes)?.skip_checksum().stream_records(DECOMPRESSED_MAX)?;
             while let Some(record) = records.next() {
                 let record = record?;
                 let offset = record.offset().get();

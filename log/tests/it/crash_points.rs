@@ -201,7 +201,7 @@ fn batches(log: &Log, what: &str) -> BTreeMap<i64, Bytes> {
             break;
         };
         let bytes = region.to_bytes().expect("bytes");
-        for batch in Batches::new(&bytes) {
+        for batch in Batches::partial(&bytes) {
             let batch = batch.expect("framing").verify().expect("checksum");
             let at = batch.as_bytes().as_ptr() as usize - bytes.as_ptr() as usize;
             let base = batch.base_offset().expect("a batch of magic 2").get();

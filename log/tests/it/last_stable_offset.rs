@@ -300,7 +300,7 @@ fn committed_read_lists_a_concurrent_abort() {
             while !writer.is_finished() {
                 let fetch = log.read(Offset::ZERO, 1 << 20, Isolation::Committed, true).expect("a read");
                 let bytes = fetch.region.expect("data").to_bytes().expect("bytes");
-                let beyond = Batches::new(&bytes)
+                let beyond = Batches::partial(&bytes)
                     .any(|batch| batch.expect("framing").header().producer_id() == Some(ProducerId::new(7)));
                 assert!(!beyond || !fetch.aborted.expect("an aborted list").is_empty());
             }

@@ -634,7 +634,7 @@ fn content(log: &Log) -> Vec<u8> {
     let mut at = log.log_start_offset();
     while let Some(region) = log.read(at, 1 << 20, Isolation::LogEnd, true).expect("a read").region {
         let bytes = region.to_bytes().expect("bytes");
-        for batch in kseg_format::Batches::new(&bytes) {
+        for batch in kseg_format::Batches::partial(&bytes) {
             at = batch.expect("a batch").next_offset();
         }
         all.extend_from_slice(&bytes);

@@ -38,7 +38,7 @@ fn content(log: &Log) -> Vec<(i64, i64)> {
     let mut all = Vec::new();
     let mut next = log.log_start_offset();
     while let Some(region) = log.read(next, 1 << 20, Isolation::LogEnd, true).expect("a read").region {
-        for batch in Batches::new(&region.to_bytes().expect("bytes")) {
+        for batch in Batches::partial(&region.to_bytes().expect("bytes")) {
             let header = *batch.expect("framing").header();
             all.push((header.last_offset().get(), header.max_timestamp().map_or(-1, |t| t.get())));
             next = header.next_offset();

@@ -323,7 +323,7 @@ fn concurrent_readers_see_whole_batches_in_order() {
                 let mut next = 0;
                 while !(done.load(Ordering::SeqCst) && next == log.log_end_offset().get()) {
                     let Some(bytes) = bytes_of(&log, next) else { continue };
-                    for batch in Batches::new(&bytes) {
+                    for batch in Batches::partial(&bytes) {
                         let batch = batch.expect("framing").verify().expect("a checksum");
                         assert_eq!(batch.header().base_offset(), Some(Offset::new(next)));
                         next = batch.header().next_offset().get();

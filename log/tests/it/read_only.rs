@@ -89,7 +89,7 @@ fn batches_of(log: &Log) -> Vec<(i64, Vec<u8>)> {
         let Some(region) = log.read(next, 1 << 24, Isolation::LogEnd, true).expect("read").region else {
             break;
         };
-        for batch in Batches::new(&region.to_bytes().expect("bytes")) {
+        for batch in Batches::partial(&region.to_bytes().expect("bytes")) {
             let batch = batch.expect("framing");
             batches.push((batch.last_offset().get(), batch.as_bytes().to_vec()));
             next = batch.next_offset();

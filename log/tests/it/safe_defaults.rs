@@ -29,7 +29,7 @@ fn assert_readable(log: &Log) {
     while next < log.log_end_offset() {
         let bytes = bytes_of(log, next.get()).unwrap();
         next =
-            Batches::new(&bytes).map(|batch| batch.unwrap().verify().unwrap().next_offset()).last().unwrap();
+            Batches::partial(&bytes).map(|batch| batch.unwrap().verify().unwrap().next_offset()).last().unwrap();
     }
 }
 

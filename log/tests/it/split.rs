@@ -44,7 +44,7 @@ fn batches(log: &Log) -> Vec<i64> {
     let mut found = Vec::new();
     let mut next = log.log_start_offset().get();
     while let Some(bytes) = bytes_of(log, next) {
-        for batch in kseg_format::Batches::new(&bytes) {
+        for batch in kseg_format::Batches::partial(&bytes) {
             next = batch.expect("a batch").header().last_offset().get() + 1;
             found.push(next - 1);
         }

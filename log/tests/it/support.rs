@@ -275,7 +275,7 @@ pub(crate) fn spans(log: &Log, offset: i64) -> Vec<(i64, i64)> {
     while next < log.log_end_offset() {
         let fetch = log.read(next, 1 << 20, Isolation::LogEnd, true).expect("a read");
         let Some(region) = fetch.region else { break };
-        for batch in Batches::new(&region.to_bytes().expect("bytes")) {
+        for batch in Batches::partial(&region.to_bytes().expect("bytes")) {
             let header = *batch.expect("framing").verify().expect("a checksum").header();
             spans.push((header.base_offset().map_or(-1, Offset::get), header.last_offset().get()));
             next = header.next_offset();

@@ -79,7 +79,7 @@ fn readable(log: &Log) -> Vec<i64> {
         let fetch = log.read(next, 1 << 20, Isolation::HighWatermark, true).expect("a read");
         let Some(region) = fetch.region else { break };
         assert!(fetch.offset >= next || found.is_empty(), "{} again after {next}", fetch.offset);
-        for batch in Batches::new(&region.to_bytes().expect("bytes")) {
+        for batch in Batches::partial(&region.to_bytes().expect("bytes")) {
             let batch = batch.expect("framing").verify().expect("checksum");
             found.push(batch.last_offset().get());
             next = batch.next_offset();

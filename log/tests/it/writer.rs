@@ -48,7 +48,7 @@ fn every_codec_round_trips() {
         let bytes = bytes_of(&log, 0).expect("data");
         let mut scratch = Vec::new();
         let mut next = 0;
-        for batch in Batches::new(&bytes) {
+        for batch in Batches::partial(&bytes) {
             let batch = batch.expect("whole").verify().expect("a checksum");
             assert_eq!(batch.header().codec().expect("known"), codec);
             for record in batch.records(&mut scratch, 1 << 20).expect("records") {
@@ -183,7 +183,7 @@ fn batches_use_the_latest_leader_epoch() {
         send(None);
         assert_eq!(epochs(&log), [(0, 0), (4, 2)], "{codec}");
         let bytes = bytes_of(&log, 3).expect("data");
-        let last = Batches::new(&bytes).last().expect("a batch").expect("whole");
+        let last = Batches::partial(&bytes).last().expect("a batch").expect("whole");
         assert_eq!(last.header().leader_epoch(), Some(LeaderEpoch::new(4)), "{codec}");
     }
 }

@@ -98,7 +98,7 @@ fn records(log: &Log, isolation: Isolation) -> Result<Vec<Value>, String> {
         let bytes = region.to_bytes().map_err(|e| e.to_string())?;
         let aborted = fetch.aborted.unwrap_or_default();
         let before = next;
-        for batch in Batches::new(&bytes) {
+        for batch in Batches::partial(&bytes) {
             let batch = batch.map_err(|e| e.to_string())?.verify().map_err(|e| e.to_string())?;
             next = batch.last_offset().next();
             if batch.is_control() || is_aborted(&batch, &aborted) {

@@ -25,7 +25,7 @@ impl From<DecodeError> for Failure {
 /// # Errors
 /// Returns the first decoding error, without the batches before it.
 pub(crate) fn buffer(bytes: &[u8]) -> Result<Value, Failure> {
-    let mut batches = Batches::new(bytes);
+    let mut batches = Batches::partial(bytes);
     let mut out = Vec::new();
     loop {
         let position = batches.position();
@@ -107,7 +107,7 @@ fn batch(batch: &Batch<'_>, position: usize, records: bool) -> Result<Value, Fai
     put("valid", json!(valid));
     if records && valid {
         let list: Result<Vec<Value>, Failure> =
-            batch.records(&mut scratch, DECOMPRESSED_LIMIT)?.map(|r| Ok(record(&r?))).collect();
+            batch.skip_checksum().records(&mut scratch, DECOMPRESSED_LIMIT)?.map(|r| Ok(record(&r?))).collect();
         put("records", Value::Array(list?));
     }
     Ok(Value::Object(out))

@@ -189,7 +189,7 @@ impl Caller {
         let Some(old) = pick(&log.sealed_segments()?.0) else { return Ok(()) };
         let copy = traced!(log.begin_replacement(old.base_offset()))?;
         let bytes = old.segment().region_from(None)?.to_bytes()?;
-        if let Some(last) = Batches::new(&bytes).last() {
+        if let Some(last) = Batches::partial(&bytes).last() {
             copy.append(last?.last_offset(), bytes.clone())?;
         }
         self.stale.lock().begun.push((old, copy));

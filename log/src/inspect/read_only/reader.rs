@@ -394,7 +394,7 @@ impl LogReader {
         let batch = Batch::parse(cursor.scanner.bytes_at(position, header.size())?).map_err(|source| {
             ReadError::InvalidBatch { path: path.clone(), position, offset: from, source }
         })?;
-        Ok(Some(ReadEvent::Batch { batch, from, path, position }))
+        Ok(Some(ReadEvent::Batch { batch: batch.skip_checksum().into(), from, path, position }))
     }
 
     /// Checks whether the incomplete batch at which [`next_event`](Self::next_event) returned `None`, if any, is damaged.

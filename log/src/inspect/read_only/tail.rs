@@ -272,6 +272,6 @@ impl Loaded {
         let batch = Batch::parse(&self.bytes[self.next..][..place.size()]).ok()?;
         let position = std::mem::replace(place, place.slice(batch.size(), usize::MAX)).position();
         self.next += batch.size();
-        Some((batch, &self.path, position))
+        Some((batch.skip_checksum().into(), &self.path, position))
     }
 }

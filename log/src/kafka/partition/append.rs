@@ -475,7 +475,7 @@ impl Inner {
         durable: bool,
     ) -> Result<Appended> {
         let Some(mut seen) = self.check_batches(&batches, Origin::Replication, leader_epoch)? else {
-            if durable && !batches.is_empty() && Batches::new(&batches).next().is_none() {
+            if durable && !batches.is_empty() && Batches::partial(&batches).next().is_none() {
                 return Err(self.incomplete(&batches, 0));
             }
             return Ok(self.nothing_appended());
@@ -578,7 +578,7 @@ impl Inner {
 
     /// Returns the size of the longest prefix of `batches` whose last offsets fit in one segment.
     fn len_for_one_segment(&self, batches: &[u8]) -> Result<usize> {
-        let mut walk = Batches::new(batches);
+        let mut walk = Batches::partial(batches);
         let mut first = None;
         loop {
             let position = walk.position();

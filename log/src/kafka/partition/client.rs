@@ -33,7 +33,7 @@ impl Log {
         }
 
         // The append itself reports invalid framing.
-        let sizes = Batches::new(&batches).map(|batch| batch.map(|batch| batch.as_bytes().len()));
+        let sizes = Batches::partial(&batches).map(|batch| batch.map(|batch| batch.as_bytes().len()));
         if let Ok(complete) = sizes.sum::<Result<usize, _>>()
             && (complete == 0 || complete < batches.len())
         {

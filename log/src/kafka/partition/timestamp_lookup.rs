@@ -213,7 +213,7 @@ pub(crate) fn first_since(batch: &Batch<'_>, start: Offset, timestamp: Timestamp
     batch.max_timestamp().filter(|&newest| newest >= timestamp)?;
     let mut scratch = Vec::new();
     let mut search = || -> std::result::Result<_, DecodeError> {
-        let mut records = batch.scan_records(&mut scratch, i32::MAX as usize)?;
+        let mut records = batch.skip_checksum().scan_records(&mut scratch, i32::MAX as usize)?;
         while let Some(record) = records.next().transpose()? {
             if record.offset() >= start && record.timestamp() >= Some(timestamp) {
                 return Ok(Some(record.offset()));

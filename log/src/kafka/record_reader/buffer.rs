@@ -147,7 +147,7 @@ impl RecordBuffer {
                 .contains(&batch.last_offset())
             && batch.records_count() > Some(batch.last_offset_delta().max(0))
             && !(batch.is_control() || batch.is_transactional() || batch.attributes().is_compressed());
-        if !is_usual || self.cursor.open(&batch, &self.bytes, start, from, DECOMPRESSED_MAX).is_err() {
+        if !is_usual || self.cursor.open(&batch.skip_checksum().into(), &self.bytes, start, from, DECOMPRESSED_MAX).is_err() {
             return false;
         }
 
@@ -208,7 +208,7 @@ impl RecordBuffer {
             return Ok(false);
         }
         if !(batch.is_control() || batch.is_transactional() && self.is_aborted(&batch)) {
-            self.cursor.open(&batch, &self.bytes, start, from, DECOMPRESSED_MAX)?;
+            self.cursor.open(&batch.skip_checksum().into(), &self.bytes, start, from, DECOMPRESSED_MAX)?;
         }
         (self.position, self.batch_end) = (from, batch.next_offset());
         (self.batch_start, self.batch_size) = (start, batch.size());

@@ -66,7 +66,7 @@ pub(super) fn records(log: &Log) -> Vec<(i64, u8)> {
         if bytes.is_empty() {
             break;
         }
-        for batch in Batches::new(&bytes).map(Result::unwrap) {
+        for batch in Batches::partial(&bytes).map(Result::unwrap) {
             // An uncompressed batch ends with its last value and an empty list of headers.
             let (header, last_tag) = (batch.header(), batch.as_bytes()[batch.as_bytes().len() - 2]);
             let last = header.last_offset().get();

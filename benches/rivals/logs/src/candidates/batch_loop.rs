@@ -83,7 +83,7 @@ pub(super) fn decode(bytes: &[u8], verified: usize, visit: &mut impl FnMut(u64, 
         if start >= verified {
             batch.verify()?;
         }
-        cursor.open(&batch, bytes, start, Offset::ZERO, 1 << 20)?;
+        cursor.open(&batch.skip_checksum().into(), bytes, start, Offset::ZERO, 1 << 20)?;
         start += batch.size();
         while let Some(record) = cursor.next(bytes)? {
             visit(record.offset().get() as u64, record.value().unwrap_or_default());

@@ -75,7 +75,7 @@ impl Entry {
 impl Stored {
     /// Decodes the whole batches of a fetch.
     pub(super) fn decode(bytes: &[u8]) -> Vec<Stored> {
-        Batches::new(bytes).map(|batch| Stored::of(&batch.unwrap())).collect()
+        Batches::partial(bytes).map(|batch| Stored::of(&batch.unwrap())).collect()
     }
 
     fn of(batch: &Batch<'_>) -> Stored {

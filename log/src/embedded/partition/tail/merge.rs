@@ -159,7 +159,7 @@ impl<'a> Merger<'a> {
         let (WriterOptions { codec, level, .. }, mut unused) = (self.limits.batch, Vec::new());
         *self.builder.options_mut() = BatchOptions { codec, level, ..options_like(self.group.first()?)? };
         for batch in &self.group {
-            for record in batch.records(&mut unused, 0).ok()? {
+            for record in batch.skip_checksum().records(&mut unused, 0).ok()? {
                 let record = record.ok()?;
                 match record.header_count() {
                     0 => self.builder.append(record.timestamp(), record.key(), record.value(), &[]).map(drop),
