@@ -38,6 +38,7 @@ use crate::append::plain::PlainAppender;
 use crate::append::queued::QueuedAppender;
 use crate::append::retire::Retire;
 use crate::append::state::FileState;
+use crate::append_plan::AppendPlan;
 use crate::backend::relief::Relief;
 use crate::backend::{Backend, OpenHow, RawFile};
 use crate::error::IoError;
@@ -181,7 +182,11 @@ impl dyn Appender {
 /// | Had a failed sync | The bytes that the device lacks are written again. To find them, each open reads the cached part of the file back from the device. |
 /// | Is still open in this process | It is sealed and fenced. |
 /// | Is still open in another process | This call fails on Linux. |
-/// | Was stopped by a kill, a power loss or a failed write | The file can end with a partial append or with zeros. Pass the end of your last valid entry to [`Appender::truncate`]. |
+/// | Was killed between two appends | The file ends with the last written byte. |
+/// | Was stopped during a write, or by a power loss | The file can end with a partial append or with zeros. Pass the end of your last valid entry to [`Appender::truncate`]. |
+///
+/// Only its length shows where the file ends, so this appender writes no zeros in advance, unless the backend has an explicit
+/// size for `zeroed`.
 ///
 /// With a custom engine, an open appender is detected only if its file has a [descriptor](RawFile::as_fd).
 ///
@@ -211,7 +216,8 @@ pub fn open_appender(backend: &dyn Backend, path: &Path) -> Result<Arc<dyn Appen
 /// # Errors
 /// Returns [`Verdict::Damaged`](crate::Verdict::Damaged) if the file is shorter than `len`.
 pub fn appender(file: Arc<dyn RawFile>, len: u64) -> Result<Arc<dyn Appender>, IoError> {
-    Ok(build(file, len)?.appender)
+    let plan = file.caps().plan;
+    Ok(build(file, len, plan)?.appender)
 }
 
 /// Two views of one appender.
@@ -221,7 +227,7 @@ struct Built {
     writer: Arc<dyn Retire>,
 }
 
-fn build(file: Arc<dyn RawFile>, len: u64) -> Result<Built, IoError> {
+fn build(file: Arc<dyn RawFile>, len: u64, plan: AppendPlan) -> Result<Built, IoError> {
     let (file, relief) = file.without_relief().unwrap_or((file, Relief::NONE));
     let physical = file.len()?;
     if physical < len || len > LEN_MAX {
@@ -231,11 +237,11 @@ fn build(file: Arc<dyn RawFile>, len: u64) -> Result<Built, IoError> {
 
     let caps = file.caps();
     if file.align().is_none() && !caps.parallel_append {
-        let plain = Arc::new(PlainAppender::new(file, len, relief));
+        let plain = Arc::new(PlainAppender::new(file, len, plan, relief));
         return Ok(Built { appender: plain.clone(), writer: plain });
     }
 
-    let queued = Arc::new(QueuedAppender::new(file, len, physical > len, relief)?);
+    let queued = Arc::new(QueuedAppender::new(file, len, physical > len, plan, relief)?);
     let appender: Arc<dyn Appender> = match caps.backend {
         Some(backend) => Arc::new(BoundedAppender::new(queued.clone(), backend, &caps)),
         None => queued.clone(),

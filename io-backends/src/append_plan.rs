@@ -93,6 +93,15 @@ impl AppendPlan {
         zeroed_auto: false,
         prepare_below: 0,
     };
+
+    /// Returns the plan without the defaults that make a file longer than its contents.
+    pub(crate) fn with_exact_len(self) -> AppendPlan {
+        let space = match self.space {
+            Space::Ahead(step) => Space::Queued(step),
+            space => space,
+        };
+        AppendPlan { space, zeroed_auto: false, prepare_below: 0, ..self }
+    }
 }
 
 impl Default for AppendPlan {

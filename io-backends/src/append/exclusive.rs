@@ -115,7 +115,7 @@ impl ExclusiveAppender {
 fn continue_at_end(file: &Arc<dyn RawFile>) -> Result<Built, IoError> {
     let len = file.len()?;
     persist_cached(&**file, 0..len)?;
-    build(Arc::clone(file), len)
+    build(Arc::clone(file), len, file.caps().plan.with_exact_len())
 }
 
 fn unlock(file: &dyn RawFile) {

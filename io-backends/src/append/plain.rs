@@ -44,8 +44,7 @@ pub(super) struct Writer {
 
 impl PlainAppender {
     /// Creates an appender for a file of at least `len` bytes.
-    pub(crate) fn new(file: Arc<dyn RawFile>, len: u64, relief: Relief) -> Self {
-        let plan = file.caps().plan;
+    pub(crate) fn new(file: Arc<dyn RawFile>, len: u64, plan: AppendPlan, relief: Relief) -> Self {
         // Extending the length early only helps when several writes are in flight.
         let space = match plan.space {
             Space::Ahead(step) => Space::Blocks(step),

@@ -169,10 +169,10 @@ impl QueuedAppender {
         file: Arc<dyn RawFile>,
         len: u64,
         longer: bool,
+        plan: AppendPlan,
         relief: Relief,
     ) -> Result<Self, IoError> {
         let (align, caps) = (file.align(), file.caps());
-        let plan = caps.plan;
         let begun = begun_block(&*file, &align, len)?;
         let reserved = Preallocator::new(plan.space, len, align.block.get());
         let writer = Writer {

@@ -347,7 +347,9 @@ fn padded_flushes_take_one_write_and_survive_power_loss() {
         let disk = Arc::new(PowerLoss::imitating(spec.parse().unwrap(), 1));
         disk.names().create_dir_durably(Path::new("/d")).unwrap();
         let metered = kseg_io_backends::Metered::new(disk.clone());
-        let log = kseg_io_backends::open_appender(&metered, Path::new(FILE)).unwrap();
+        let file = metered.open(Path::new(FILE), OpenHow::Create).unwrap();
+        disk.names().sync_dir(Path::new("/d")).unwrap();
+        let log = kseg_io_backends::appender(file, 0).unwrap();
         log.allow_padding();
         for _ in 0..3 {
             assert_eq!(commit(&*log, SIZE).unwrap(), log.file().len().unwrap(), "{spec}");

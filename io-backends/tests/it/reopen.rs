@@ -133,3 +133,28 @@ fn dropping_a_sealed_appender_keeps_the_bytes_of_another_writer() {
     drop(file);
     assert_eq!(std::fs::read(&path).unwrap().len(), 7);
 }
+
+#[test]
+fn a_kill_between_appends_leaves_no_zeros() {
+    with_all(|name, backend, dir| {
+        if name.contains("zeroed=") && !name.contains("zeroed=auto") {
+            return;
+        }
+
+        // A kill leaves the file as it is now.
+        let path = dir.join("wal");
+        let stored = || backend.names().read(&path, 8 << 20).unwrap().unwrap();
+        let file = open_appender(&*backend, &path).unwrap();
+        for _ in 0..20 {
+            file.append("entry".as_bytes().into()).unwrap();
+            file.flush().unwrap();
+        }
+        assert_eq!(stored(), b"entry".repeat(20), "{name}");
+
+        for size in [[100; 400].as_slice(), &[300_000; 4]].concat() {
+            file.append(vec![1; size].as_slice().into()).unwrap();
+        }
+        file.write_out().unwrap();
+        assert_eq!(stored().len() as u64, file.marks().accepted(), "{name}");
+    });
+}
