@@ -82,7 +82,7 @@ pub use crate::backend::{
 #[doc(hidden)]
 pub use crate::engine::uring::ring::mailbox::model::BareMailbox;
 #[doc(hidden)]
-pub use crate::file_name::check_name;
+pub use crate::file_name::{FileIdentity, check_name};
 #[doc(hidden)]
 pub use crate::os::bare_ring::{BareReads, bare_ring};
 #[doc(hidden)]

@@ -15,6 +15,10 @@ pub enum Error {
     Closed,
     /// A write or sync failed. The entry may still be replayed, and every later call fails.
     Io(Arc<IoError>),
+    /// Another program has removed, renamed or replaced a file of the journal, and every later call fails.
+    ///
+    /// A replay can no longer find the committed entries. Make their changes durable, and then [`remove`](crate::remove) the rest.
+    Removed(Arc<IoError>),
 }
 
 /// Returns whether `error` leaves the journal usable.
@@ -33,7 +37,7 @@ impl From<Error> for io::Error {
         let kind = match &error {
             Error::Full => io::ErrorKind::StorageFull,
             Error::Closed => io::ErrorKind::Other,
-            Error::Io(cause) => cause.kind(),
+            Error::Io(cause) | Error::Removed(cause) => cause.kind(),
         };
         io::Error::new(kind, error)
     }
@@ -44,7 +48,7 @@ impl fmt::Display for Error {
         match self {
             Error::Full => f.write_str("the journal has no space for the entry"),
             Error::Closed => f.write_str("the journal is closed"),
-            Error::Io(error) => error.fmt(f),
+            Error::Io(error) | Error::Removed(error) => error.fmt(f),
         }
     }
 }

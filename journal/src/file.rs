@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_io_backends::{
-    Advice, Backend, Held, IoError, Op, OpenHow, RawFile, Through, Verdict, aligned_bytes, write_all,
+    Advice, Backend, FileIdentity, Held, IoError, Op, OpenHow, RawFile, Through, Verdict, aligned_bytes, write_all,
 };
 
 use crate::error::is_shortage;
@@ -42,8 +42,8 @@ impl JournalFile {
         backend.open(path, OpenHow::CreateNew).map(JournalFile)
     }
 
-    pub(crate) fn raw(&self) -> Arc<dyn RawFile> {
-        Arc::clone(&self.0)
+    pub(crate) fn identity(&self) -> FileIdentity {
+        FileIdentity::of(&*self.0)
     }
 
     /// Creates and locks a file. An error can leave it empty, and the next call reuses it: only the lock's holder may remove it.

@@ -10,12 +10,12 @@ mod retain;
 mod zeros;
 
 use std::mem;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kseg_io_backends::{Backend, Held, IoError, RawFile};
+use kseg_io_backends::{Backend, FileIdentity, Held, IoError};
 
 pub(crate) use self::zeros::ZEROS_MAX;
 use crate::error::Error;
@@ -38,6 +38,9 @@ const KEPT_BUFFER_MAX: usize = 1 << 20;
 /// Dropping it leaves the files as a crash would. Use [`remove`](crate::remove) to delete them.
 #[derive(Debug)]
 pub struct Journal {
+    backend: Arc<dyn Backend>,
+    /// The path of each file, and the file that it must lead to.
+    names: [(PathBuf, FileIdentity); 2],
     file_size_max: u64,
     /// Whether a frame is written with one write-through call where that is enough.
     writes_through: bool,
@@ -172,15 +175,6 @@ impl Journal {
     /// The size of the largest entry in bytes.
     pub const ENTRY_MAX: usize = PAYLOAD_MAX - ENTRY_PREFIX;
 
-    /// Returns both files, in the order of [`FILE_NAMES`].
-    #[doc(hidden)]
-    pub fn files(&self) -> [Arc<dyn RawFile>; 2] {
-        let state = self.state.lock();
-        let mut files = [state.active.file.raw(), state.other.file.raw()];
-        files.sort_by_key(|file| file.path());
-        files
-    }
-
     /// Creates an empty journal in the existing directory `dir`. Its files grow up to `size_max` bytes in total.
     ///
     /// # Errors
@@ -223,6 +217,8 @@ impl Journal {
             });
         })?;
 
+        let [first, second] = paths;
+        let names = [(first, active.file.identity()), (second, other.file.identity())];
         let writes_through = active.file.prefers_write_through();
         let state = State {
             active,
@@ -240,6 +236,8 @@ impl Journal {
             zeros_missed: 0,
         };
         Ok(Journal {
+            backend,
+            names,
             file_size_max: size_max / 2 / START * START,
             writes_through,
             state: Mutex::new(state),
@@ -255,7 +253,7 @@ impl Journal {
     /// Run a [`checkpoint`](Self::checkpoint) and commit again. Syncing the change elsewhere is not enough, because a replay
     /// of the earlier entries can overwrite it.
     ///
-    /// [`Error::Io`] if this or an earlier write or sync failed.
+    /// [`Error::Io`] if this or an earlier write or sync failed, and [`Error::Removed`] if a file has lost its name.
     pub fn commit(&self, entry: &[u8]) -> Result<(), Error> {
         self.commit_and_apply(entry, None)
     }
@@ -324,6 +322,9 @@ impl Journal {
             header.seal(&mut frame);
             let frame = frame.freeze();
             let written = self.write_and_sync(&slot, frame.clone(), FrameHeader::LEN + payload_len);
+            if written.is_ok() {
+                self.check_names()?;
+            }
             if let (Ok(_), Some(apply)) = (&written, apply) {
                 let applied = header.entries(&frame).try_for_each(|entry| apply(&frame[entry]));
                 applied.map_err(|error| self.fail(error))?;
@@ -336,6 +337,13 @@ impl Journal {
             Ok(())
         });
         leader.result.clone()
+    }
+
+    /// Stops the journal if a replay would not find its files. Writes and syncs do not notice that.
+    fn check_names(&self) -> Result<(), Error> {
+        let names = self.backend.names();
+        let checked = self.names.iter().try_for_each(|(path, file)| file.check_name(names, path));
+        checked.map_err(|loss| self.fail(Error::Removed(Arc::new(loss))))
     }
 
     /// Writes `frame`, which has `len` bytes before its padding, after the frames of `slot`.
@@ -508,14 +516,39 @@ impl Journal {
     }
 
     /// Makes later calls fail with [`Error::Closed`], and waits for a running write or checkpoint.
+    ///
+    /// It also records where the frames end, without a sync. A replay then reports any damage to the last one.
     pub fn close(&self) {
+        let was_running = self.stop_commits();
+        let lock = self.checkpointing.lock().take();
+
+        let state = self.state.lock();
+        let is_sound = was_running && lock.is_some();
+        let Slot { file, header, end, len, .. } = state.active.clone();
+        drop(state);
+
+        if is_sound && end > START {
+            // No entry depends on this write.
+            let _ = file.write_if_space(0, Extent { end, len }.encode(header).freeze());
+        }
+    }
+
+    /// Works like [`close`](Self::close), but writes nothing.
+    #[doc(hidden)]
+    pub fn stop(&self) {
+        self.stop_commits();
+        drop(self.checkpointing.lock().take());
+    }
+
+    /// Makes later calls fail, and waits for a running write. Returns whether the journal was still running.
+    fn stop_commits(&self) -> bool {
         let mut state = self.state.lock();
+        let was_running = state.stopped.is_none();
         state.stopped.get_or_insert(Error::Closed);
         while state.writing {
             self.changed.wait(&mut state);
         }
-        drop(state);
-        drop(self.checkpointing.lock().take());
+        was_running
     }
 
     /// Closes a journal that has not stopped, and returns the lock of its first file.

@@ -4,19 +4,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, DirAnchor, Held, IoError, Verdict, check_name};
+use kseg_io_backends::{Backend, DirAnchor, Held, IoError, Verdict};
 
 use crate::closed::ClosedJournal;
 use crate::file::JournalFile;
-use crate::sync::{AtomicU64, Mutex, OnceLock, Ordering};
+use crate::sync::{Mutex, OnceLock};
 use crate::{Error, Event, FILE_NAMES, Journal, replay, replay_with_losses};
 
 /// The files that mark a data directory of `kseg-log`, whose own journal has the same file names.
 const LOG_DIR_FILES: [&str; 4] =
     ["kseg-topics.json", "kseg-topics.changes", "kseg-manifest", "meta.properties"];
-
-/// The number of commits between two checks of the journal's file names.
-const NAME_CHECK_COMMITS: u64 = 64;
 
 /// A directory lock that excludes nothing, because the journal locks its files.
 #[derive(Debug)]
@@ -57,8 +54,8 @@ pub struct Journaled<T> {
     backend: Arc<dyn Backend>,
     dir: PathBuf,
     skipped_last_frame: bool,
-    /// Relaxed: it only spaces the checks.
-    commits: AtomicU64,
+    /// Whether the rest of a journal that has lost a file was removed.
+    is_discarded: Mutex<bool>,
     /// Ties `backend` to the directory that was opened, whatever happens to its path.
     _anchor: Box<dyn Held>,
 }
@@ -100,7 +97,7 @@ impl<T: Target> Journaled<T> {
             backend,
             dir: dir.to_owned(),
             skipped_last_frame,
-            commits: AtomicU64::new(0),
+            is_discarded: Mutex::new(false),
             _anchor: held,
         };
         journaled.start()?;
@@ -152,17 +149,16 @@ impl<T: Target> Journaled<T> {
             Some(journal) => journal,
             None => self.start()?.ok_or(Error::Full)?,
         };
-        if (self.commits.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(NAME_CHECK_COMMITS) {
-            self.check_names(journal)?;
-        }
 
         let apply = |entry: &[u8]| self.target.apply(entry).map_err(|error| self.fatal("apply", error));
 
         let mut frames_freed = None;
         loop {
             let result = journal.commit_and_apply(entry, Some(&apply));
-            if !matches!(result, Err(Error::Full)) {
-                return result;
+            match result {
+                Err(Error::Full) => {}
+                Err(Error::Removed(_)) => return self.discard().and(result),
+                _ => return result,
             }
 
             // Another checkpoint helps only if other commits have taken the space.
@@ -208,24 +204,19 @@ impl<T: Target> Journaled<T> {
         Ok(self.target)
     }
 
-    /// Stops the journal if another program has removed, renamed or replaced one of its files.
-    fn check_names(&self, journal: &Journal) -> Result<(), Error> {
-        let names = self.backend.names();
-        let paths = FILE_NAMES.map(|name| self.dir.join(name));
-        let mut files = journal.files().into_iter().zip(&paths);
-        let Err(loss) = files.try_for_each(|(file, path)| check_name(names, &*file, path)) else {
+    /// Saves the applied entries of a journal that has lost a file, and removes the rest, whose replay would undo later ones.
+    fn discard(&self) -> Result<(), Error> {
+        let mut is_discarded = self.is_discarded.lock();
+        // Only one attempt is made, because a second sync could succeed without the lost writes.
+        if std::mem::replace(&mut *is_discarded, true) {
             return Ok(());
-        };
-
-        // The entries in the remaining files would undo later ones.
-        let saved = self.checkpoint();
-        let stopped = journal.fail(Error::Io(Arc::new(loss)));
-        saved.and_then(|()| self.sync())?;
-        for path in &paths {
-            names.remove(path)?;
         }
-        names.sync_dir(&self.dir)?;
-        Err(stopped)
+        self.sync()?;
+
+        // Another writer may have started a journal in place of this one, and then holds the lock.
+        self.journal.get().expect("a commit has failed").stop();
+        let removed = ClosedJournal::lock(&*self.backend, &self.dir, None).and_then(ClosedJournal::remove);
+        removed.map_err(|error| Error::Io(Arc::new(error)))
     }
 
     fn sync(&self) -> Result<(), Error> {

@@ -1,4 +1,3 @@
 //! Locks, atomics, threads and clocks. They come from the environment, which a simulation or a loom model replaces.
 
-pub(crate) use kseg_io_backends::env::atomic::{AtomicU64, Ordering};
 pub(crate) use kseg_io_backends::env::{Condvar, Instant, Mutex, MutexGuard, OnceLock, random};

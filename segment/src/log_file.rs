@@ -16,9 +16,6 @@ use crate::error::{Error, Result};
 use crate::eviction::{ACTIVE_DIRECT_FILES, ACTIVE_FILES, Evict, FILES, Usage, is_limited, relieve};
 use crate::sync::{AtomicBool, AtomicU64, Ordering, RwLock};
 
-/// The growth after which a flush checks the file's name.
-const NAME_CHECK_BYTES: u64 = 64 << 10;
-
 #[derive(Debug)]
 pub(crate) struct LogFile {
     backend: Arc<dyn Backend>,
@@ -27,8 +24,6 @@ pub(crate) struct LogFile {
     size: AtomicU64,
     /// The size of the file when the segment was opened.
     initial_size: u64,
-    /// The size at the last successful [`check_name`](Self::check_name). It orders nothing, so Relaxed.
-    checked_size: AtomicU64,
     /// Whether the file was accessed since [`forget_use`](Self::forget_use). Readers have their own handles,
     /// so this is only a hint and Relaxed.
     used: AtomicBool,
@@ -160,7 +155,6 @@ impl LogFile {
             backend,
             size: AtomicU64::new(0),
             initial_size: 0,
-            checked_size: AtomicU64::new(0),
             used: AtomicBool::new(true),
             usage: Usage::default(),
             state,
@@ -177,7 +171,6 @@ impl LogFile {
             backend,
             size: AtomicU64::new(size),
             initial_size: size,
-            checked_size: AtomicU64::new(size),
             used: AtomicBool::new(false),
             usage: Usage::default(),
             state,
@@ -202,13 +195,7 @@ impl LogFile {
         {
             check_name(self.backend.names(), &**open.file(), &state.path)?;
         }
-
-        self.checked_size.store(self.size(), Ordering::Relaxed);
         Ok(())
-    }
-
-    pub(crate) fn is_name_check_due(&self) -> bool {
-        self.size().abs_diff(self.checked_size.load(Ordering::Relaxed)) >= NAME_CHECK_BYTES
     }
 
     /// Returns whether the file may still be in a lower layer of overlayfs, so that a change or a rename would copy it.

@@ -193,7 +193,6 @@ impl RollingLog {
 
     fn roll(&mut self) -> Result<()> {
         self.is_rolling = true;
-        self.active.check_name()?;
         self.active.seal()?;
         self.flush()?;
 
@@ -281,9 +280,7 @@ impl RollingLog {
         self.check_usable()?;
         self.sync_name()?;
         self.active.flush(false)?;
-        if self.active.is_name_check_due() {
-            self.active.check_name()?;
-        }
+        self.active.check_name()?;
         self.is_checkpoint_due = true;
         Ok(())
     }
@@ -312,7 +309,6 @@ impl RollingLog {
     pub fn close(mut self) -> Result<()> {
         self.flush()?;
         self.save_checkpoint()?;
-        self.active.check_name()?;
         self.active.close()?;
         self.sealed.iter().try_for_each(Segment::close)
     }

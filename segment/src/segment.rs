@@ -231,18 +231,12 @@ impl Segment {
         self.log.path()
     }
 
-    /// Checks that the path of an open `.log` file still leads to it. Appends and flushes do not notice a change.
+    /// Checks that the path of an open `.log` file still leads to it. Call it after each flush, which does not notice a change.
     ///
     /// # Errors
     /// [`Error::Io`](crate::Error::Io) if another program has removed, renamed or replaced the file.
     pub fn check_name(&self) -> Result<()> {
         self.log.check_name()
-    }
-
-    /// Returns whether 64 KiB were appended since the last successful [`check_name`](Self::check_name).
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
-    pub fn is_name_check_due(&self) -> bool {
-        self.log.is_name_check_due()
     }
 
     /// Returns a counter that [`truncate_to`](Self::truncate_to) increments. If it changes during a read, the

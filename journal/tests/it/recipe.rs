@@ -262,11 +262,11 @@ fn a_replaced_journal_stops_the_commits_and_undoes_none() {
     let (path, copy) = (dir.path().join(FILE_NAMES[0]), dir.path().join("copy"));
     std::fs::copy(&path, &copy).unwrap();
     std::fs::rename(&copy, &path).unwrap();
-    let later = (0..100).take_while(|_| accounts::transfer(&bank, 1).is_ok()).count();
+    let error = accounts::transfer(&bank, 1).unwrap_err();
+    assert!(error.to_string().contains("another program has replaced"), "{error}");
     drop(bank);
 
-    assert_eq!(later, 62);
-    assert_eq!(accounts::balances(&open()).unwrap(), [-63, 63]);
+    assert_eq!(accounts::balances(&open()).unwrap(), [-1, 1]);
 }
 
 #[test]

@@ -191,6 +191,9 @@ impl SharedJournal {
             self.free(Scope::All)?;
             committed = attempt();
         }
+        if let Err(kseg_journal::Error::Removed(loss)) = &committed {
+            self.stop_after_loss(loss);
+        }
         let delivered = committed.map_err(|error| self.convert(&error))?;
 
         self.schedule_tasks(&journal);
@@ -218,6 +221,8 @@ impl SharedJournal {
                 self.shared.health.fail(cause.to_string());
                 device_error(cause)
             }
+            // The directory stays online until a commit has saved the records.
+            kseg_journal::Error::Removed(cause) => device_error(cause),
             kseg_journal::Error::Full => {
                 let source = io::Error::new(io::ErrorKind::StorageFull, error.to_string());
                 IoError::new("write", &self.dir, source).into()

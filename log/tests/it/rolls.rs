@@ -327,12 +327,30 @@ fn rolled_segments_are_flushed_in_the_background() {
 }
 
 #[test]
-fn flushing_a_removed_folder_is_not_an_error() {
+fn a_flush_fails_once_its_folder_is_removed() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 1, 1, 100);
     bench.backend.names().remove_dir_all(Path::new(DIR)).expect("removed");
-    log.flush(false).expect("the folder was deleted or renamed");
+    assert!(matches!(log.flush(false), Err(Error::Fenced { .. })));
+}
+
+#[test]
+fn a_sync_fails_once_its_segment_is_removed() {
+    for name in ["memory", "default", "mmap", "std+direct", "uring", "uring+direct"] {
+        let Ok(backend) = kseg_io_backends::open(name) else { continue };
+        let root = tempfile::tempdir().unwrap();
+        let bench = Bench::below(root.path(), backend, &[]);
+        let log = bench.open();
+        lead(&log, 1, 1, 100);
+        log.sync().unwrap();
+
+        bench.backend.names().remove(&bench.dir.join("00000000000000000000.log")).unwrap();
+        lead(&log, 1, 1, 100);
+
+        assert!(matches!(log.sync(), Err(Error::Fenced { .. })), "{name}");
+        assert_eq!(log.durable_offset().get(), 1, "{name}");
+    }
 }
 
 #[test]

@@ -207,6 +207,24 @@ pub(crate) fn file_len(file: &File) -> io::Result<u64> {
     }
 }
 
+/// Returns the device and inode number of an open file. Like [`file_len`], it does not read the times.
+pub(crate) fn inode_of(file: BorrowedFd<'_>) -> io::Result<(u64, u64)> {
+    inode(file, Path::new(""), AtFlags::EMPTY_PATH)
+}
+
+/// Works like [`inode_of`] for the file at `path`.
+pub(crate) fn inode_at(path: &Path) -> io::Result<(u64, u64)> {
+    inode(CWD, path, AtFlags::empty())
+}
+
+fn inode(from: BorrowedFd<'_>, path: &Path, flags: AtFlags) -> io::Result<(u64, u64)> {
+    match rustix::fs::statx(from, path, flags, StatxFlags::INO) {
+        Ok(stat) => Ok((rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor), stat.stx_ino)),
+        // Old kernels and some containers lack `statx`.
+        Err(_) => Ok(rustix::fs::statat(from, path, flags).map(|stat| (stat.st_dev, stat.st_ino))?),
+    }
+}
+
 /// Returns the alignment from `statx(2)`, or `None` if it is not reported, as on btrfs and before Linux 6.1.
 fn reported_alignment(file: &File) -> io::Result<Option<Align>> {
     let reported = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN)

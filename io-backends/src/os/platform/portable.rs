@@ -153,3 +153,16 @@ pub(crate) fn next_hole(_: &File, _: u64) -> Option<u64> {
 pub(crate) fn file_len(file: &File) -> io::Result<u64> {
     Ok(file.metadata()?.len())
 }
+
+pub(crate) fn inode_of(file: BorrowedFd<'_>) -> io::Result<(u64, u64)> {
+    Ok(inode(&rustix::fs::fstat(file)?))
+}
+
+pub(crate) fn inode_at(path: &Path) -> io::Result<(u64, u64)> {
+    Ok(inode(&rustix::fs::stat(path)?))
+}
+
+#[allow(clippy::unnecessary_cast, reason = "the types differ between platforms")]
+fn inode(stat: &rustix::fs::Stat) -> (u64, u64) {
+    (stat.st_dev as u64, stat.st_ino as u64)
+}

@@ -170,7 +170,7 @@ impl SharedJournal {
     pub(crate) fn close(&self) {
         self.files.lock().is_closed = true;
         if let Some(journal) = self.created() {
-            journal.close();
+            journal.stop();
         }
     }
 }

@@ -68,7 +68,6 @@ pub(super) enum Task {
     /// Frees the full half of the journal.
     Recycle,
     WriteZeros,
-    CheckFiles,
     /// Flushes the stalled logs.
     Retry,
 }
@@ -170,7 +169,6 @@ impl SharedJournal {
         let mut timer = schedule.timer.take().expect("only its own expiry disarms the timer");
         timer.idle_periods = if mem::take(&mut timer.saw_commit) { 0 } else { timer.idle_periods + 1 };
         timer.age_periods += 1;
-        let had_commit = timer.idle_periods == 0;
 
         let is_idle = timer.idle_periods >= idle_periods_max && schedule.recent_checkpoints == 0;
         let continues = !is_idle && timer.age_periods < AGE_PERIODS_MAX;
@@ -183,9 +181,6 @@ impl SharedJournal {
         }
         drop(schedule);
 
-        if had_commit {
-            self.start_file_check();
-        }
         if continues {
             self.after("journal-idle", IDLE_MS, Self::end_period);
         } else {

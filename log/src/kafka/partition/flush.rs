@@ -132,9 +132,7 @@ impl Inner {
         self.sync_snapshots(&segments, begun.durable, flush_end)?;
         self.sync_dir_changes()?;
         self.flush_new_epochs()?;
-        if segments.active().is_some_and(|active| active.is_name_check_due()) {
-            self.check_active_file()?;
-        }
+        self.check_files_from(begun.durable)?;
 
         hooks::after_flush(self, reached, &begun);
         if self.mode == Mode::Unreplicated {

@@ -1,22 +1,32 @@
-//! Stops a log whose active file another program has removed, renamed or replaced.
+//! Stops a log whose newest files another program has removed, renamed or replaced.
 //!
-//! Writes and syncs still succeed on such a file. A check takes two system calls, so a flush makes one only after 64 KiB of
-//! new batches. A roll, a close, a checkpoint of the journal and a store's maintenance always do.
+//! Writes and syncs still succeed on such a file. Every flush therefore checks the names of the files that it has synced. A roll,
+//! a close, a checkpoint of the journal and a store's maintenance check that of the active one.
+
+use kseg_format::Offset;
 
 use crate::error::Result;
 use crate::kafka::partition::Inner;
 use crate::sync::Ordering;
 
+/// An offset that only the active segment can hold.
+const LAST: Offset = Offset::new(i64::MAX);
+
 impl Inner {
     /// Fences the log if its active file has lost its name. The caller must not hold the writer lock.
     pub(crate) fn check_active_file(&self) -> Result<()> {
-        if self.check_active_name().is_ok() {
+        self.check_files_from(LAST)
+    }
+
+    /// Works like [`check_active_file`](Self::check_active_file) for the segment of `offset` and all later ones.
+    pub(super) fn check_files_from(&self, offset: Offset) -> Result<()> {
+        if self.check_names_from(offset).is_ok() {
             return Ok(());
         }
 
-        // The log itself moves or removes that file only under this lock.
+        // The log itself moves or removes a listed file only under this lock.
         let writer = self.writer.lock();
-        let Err(error) = self.check_active_name() else { return Ok(()) };
+        let Err(error) = self.check_names_from(offset) else { return Ok(()) };
         if self.closed.load(Ordering::Acquire) {
             return Ok(());
         }
@@ -28,6 +38,13 @@ impl Inner {
     }
 
     pub(super) fn check_active_name(&self) -> kseg_segment::Result<()> {
-        self.segments().active().map_or(Ok(()), |active| active.check_name())
+        self.check_names_from(LAST)
+    }
+
+    fn check_names_from(&self, offset: Offset) -> kseg_segment::Result<()> {
+        let segments = self.segments();
+        let segments = segments.as_slice();
+        let later = segments.partition_point(|segment| segment.base_offset() <= offset);
+        segments[later.saturating_sub(1)..].iter().try_for_each(|segment| segment.check_name())
     }
 }

@@ -1,7 +1,6 @@
 //! Another program removes, renames or replaces a file that the store is writing.
 
 use std::fs;
-use std::time::Instant;
 
 use kseg_store::{ErrorKind, Result};
 
@@ -100,21 +99,21 @@ fn a_lost_segment_that_was_closed_stops_the_appends_too() {
 
 #[test]
 fn a_lost_journal_stops_the_store_and_costs_no_record() {
-    let dir = scratch();
-    let store = options().open(dir.path()).unwrap();
-    let mut last = put(&store, 10).unwrap();
+    for change in CHANGES {
+        for name in ["kseg-journal.0", "kseg-journal.1"] {
+            let dir = scratch();
+            let store = options().open(dir.path()).unwrap();
+            put(&store, 10).unwrap();
 
-    fs::remove_file(dir.path().join("kseg-journal.0")).unwrap();
-    let started = Instant::now();
-    while let Ok(offset) = put(&store, 10) {
-        assert!(started.elapsed() < Duration::from_secs(60), "the store still acknowledges records");
-        last = offset;
+            change(&dir.path().join(name));
+
+            assert_eq!(put(&store, 10).unwrap_err().kind(), ErrorKind::ReopenRequired);
+            let error = store.close().unwrap_err();
+            assert!(error.to_string().contains("another program"), "{error}");
+            let store = options().open(dir.path()).unwrap();
+            assert_eq!(offsets(&first(&store, "jobs")), [0]);
+        }
     }
-
-    let error = store.close().unwrap_err();
-    assert!(error.to_string().contains("another program"), "{error}");
-    let store = options().open(dir.path()).unwrap();
-    assert!(offsets(&first(&store, "jobs")).starts_with(&Vec::from_iter(0..=last)));
 }
 
 #[test]
