@@ -4,7 +4,7 @@ use std::hint::black_box;
 use std::iter::FusedIterator;
 
 use crate::batch::Batch;
-use crate::batch::header::{LENGTH, HEADER_UP_TO_MAGIC, LOG_OVERHEAD, i32_at, short};
+use crate::batch::header::{HEADER_UP_TO_MAGIC, LENGTH, LOG_OVERHEAD, i32_at, short};
 use crate::error::{DecodeError, Expected, Found, Place};
 use crate::framing::first_batch_size;
 
@@ -74,7 +74,15 @@ impl<'a> Batches<'a> {
     /// Works like [`new`](Self::new), and also fails at the first batch whose length field exceeds `limit`.
     #[inline]
     pub fn with_limit(bytes: &'a [u8], limit: i32) -> Batches<'a> {
-        Batches { rest: bytes, len: bytes.len(), limit, is_partial: false, ended: false, size: 0, same_size: 0 }
+        Batches {
+            rest: bytes,
+            len: bytes.len(),
+            limit,
+            is_partial: false,
+            ended: false,
+            size: 0,
+            same_size: 0,
+        }
     }
 
     /// Returns the byte position of the next batch or, after an error, of the invalid batch.

@@ -208,7 +208,8 @@ impl BatchFilter {
         let mut walk = Batches::partial(batches);
         while let Some(batch) = walk.next() {
             let position = done.bytes_read;
-            let checked = if is_verified { batch.map(Batch::skip_checksum) } else { batch.and_then(Batch::verify) };
+            let checked =
+                if is_verified { batch.map(Batch::skip_checksum) } else { batch.and_then(Batch::verify) };
             let batch = Batch::from(checked.map_err(|source| FilterError::Decode { position, source })?);
 
             let before = out.len();

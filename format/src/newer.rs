@@ -154,7 +154,10 @@ fn starts_with_checksum(bytes: &[u8]) -> bool {
 }
 
 fn decode_records(bytes: &[u8]) -> Result<(), DecodeError> {
-    Batch::parse(bytes)?.skip_checksum().records(&mut Vec::new(), BATCH_BYTES_MAX)?.try_for_each(|record| record.map(drop))
+    Batch::parse(bytes)?
+        .skip_checksum()
+        .records(&mut Vec::new(), BATCH_BYTES_MAX)?
+        .try_for_each(|record| record.map(drop))
 }
 
 fn control_type(batch: &Batch<'_>) -> Option<NewerFormat> {

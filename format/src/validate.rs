@@ -143,7 +143,10 @@ fn assign_decoded(
     let level = rules.target_codec.and_then(|codec| rules.levels.of(codec));
     let mut rebuilt = Rebuilt::new(&head, first, (target_codec, level), rules);
     for batch in Batches::partial(batches) {
-        batch?.skip_checksum().stream_records(rules.decompressed_limit)?.try_for_each(|record| rebuilt.append(record))?;
+        batch?
+            .skip_checksum()
+            .stream_records(rules.decompressed_limit)?
+            .try_for_each(|record| rebuilt.append(record))?;
     }
     let assigned = rebuilt.replace(batches, rules)?;
     Ok(Assigned { temporary_bytes: walk.uncompressed + assigned.temporary_bytes, ..assigned })
@@ -163,14 +166,14 @@ fn convert(
         check_batch(head, batch.header(), rules.origin)?;
         let checks = rules.record_checks(batch.header());
         // A message is a batch of one record.
-        batch.skip_checksum().stream_records(rules.decompressed_limit)?.try_for_each(|record| {
-            match checks.fault(record.key.is_some(), record.timestamp) {
+        batch.skip_checksum().stream_records(rules.decompressed_limit)?.try_for_each(
+            |record| match checks.fault(record.key.is_some(), record.timestamp) {
                 Some(kind) => {
                     Err(ValidationError::Records { faults: vec![RecordFault { batch_index: 0, kind }] })
                 }
                 None => rebuilt.append(record),
-            }
-        })?;
+            },
+        )?;
     }
     rebuilt.replace(batches, rules)
 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_io_backends::{
-    Advice, Backend, FileIdentity, Held, IoError, Op, OpenHow, RawFile, Through, Verdict, aligned_bytes, write_all,
+    Advice, Backend, FileIdentity, Held, IoError, Op, OpenHow, RawFile, Through, Verdict, aligned_bytes,
+    write_all,
 };
 
 use crate::error::is_shortage;

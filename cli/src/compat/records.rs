@@ -74,8 +74,11 @@ pub(super) fn largest_timestamp(batch: &FileBatch<'_>) -> Result<i64, Abort> {
     batch.load(&mut bytes)?;
     let mut largest = -1;
     let mut scratch = Vec::new();
-    let mut records =
-        Batch::parse(&bytes).map_err(failed)?.skip_checksum().scan_records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)?;
+    let mut records = Batch::parse(&bytes)
+        .map_err(failed)?
+        .skip_checksum()
+        .scan_records(&mut scratch, DECOMPRESSED_MAX)
+        .map_err(failed)?;
     while let Some(record) = records.next() {
         largest = largest.max(timestamp(&record.map_err(failed)?));
     }

@@ -26,7 +26,8 @@ pub(super) fn batches(path: &Path, base: Option<Offset>, records: bool, report: 
                 return Ok(());
             }
 
-            let found = Located { batch: batch.skip_checksum().into(), from: Offset::new(i64::MIN), path, position };
+            let found =
+                Located { batch: batch.skip_checksum().into(), from: Offset::new(i64::MIN), path, position };
             match found.records(&mut scratch, |record| report.record(path, &batch, &record)) {
                 // A finding follows if the records cannot be decoded.
                 Err(Error::InvalidData(_)) => Ok(()),

@@ -332,7 +332,7 @@ fn a_flush_fails_once_its_folder_is_removed() {
     let log = bench.open();
     lead(&log, 1, 1, 100);
     bench.backend.names().remove_dir_all(Path::new(DIR)).expect("removed");
-    assert!(matches!(log.flush(false), Err(Error::Fenced { .. })));
+    assert!(matches!(log.flush(false), Err(kseg_log::Error::Fenced { .. })));
 }
 
 #[test]
@@ -348,7 +348,7 @@ fn a_sync_fails_once_its_segment_is_removed() {
         bench.backend.names().remove(&bench.dir.join("00000000000000000000.log")).unwrap();
         lead(&log, 1, 1, 100);
 
-        assert!(matches!(log.sync(), Err(Error::Fenced { .. })), "{name}");
+        assert!(matches!(log.sync(), Err(kseg_log::Error::Fenced { .. })), "{name}");
         assert_eq!(log.durable_offset().get(), 1, "{name}");
     }
 }

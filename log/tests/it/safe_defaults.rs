@@ -28,8 +28,10 @@ fn assert_readable(log: &Log) {
     let mut next = log.log_start_offset();
     while next < log.log_end_offset() {
         let bytes = bytes_of(log, next.get()).unwrap();
-        next =
-            Batches::partial(&bytes).map(|batch| batch.unwrap().verify().unwrap().next_offset()).last().unwrap();
+        next = Batches::partial(&bytes)
+            .map(|batch| batch.unwrap().verify().unwrap().next_offset())
+            .last()
+            .unwrap();
     }
 }
 

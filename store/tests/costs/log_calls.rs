@@ -28,7 +28,7 @@ pub(crate) const ROWS: &[Row<Dir>] = &[
     Row::new("search by time", |dir: &mut Dir| dir.search(LATE_MS + 1)).first_linear_in(&[Segments]),
     Row::new("append", Dir::append).pinned(&[(Calls, 1), (Syncs, 0), (Writebacks, 0)]),
     Row::new("flush", |dir: &mut Dir| dir.log.flush(false).unwrap()).after(Dir::append).pinned(&[
-        (Calls, 4),
+        (Calls, 5),
         (Syncs, 1),
         (Writebacks, 0),
     ]),

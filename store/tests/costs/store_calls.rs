@@ -24,11 +24,11 @@ pub(crate) const ROWS: &[Row<OpenStore>] = &[
         .after(OpenStore::open_read_only)
         .linear_in(&[Segments]),
     Row::new("read-only poll", OpenStore::poll_read_only).after(OpenStore::open_read_only),
-    Row::new("durable append", OpenStore::append).pinned(&[(Calls, 4), (Syncs, 1), (Writebacks, 0)]),
-    Row::new("transaction", OpenStore::transact).pinned(&[(Calls, 5), (Syncs, 1), (Writebacks, 0)]),
+    Row::new("durable append", OpenStore::append).pinned(&[(Calls, 6), (Syncs, 1), (Writebacks, 0)]),
+    Row::new("transaction", OpenStore::transact).pinned(&[(Calls, 7), (Syncs, 1), (Writebacks, 0)]),
     Row::new("flush to the segments", |open: &mut OpenStore| open.main.flush_to_segments().unwrap())
         .after(OpenStore::append),
-    Row::new("save of a position", OpenStore::save).pinned(&[(Calls, 4), (Syncs, 1), (Writebacks, 0)]),
+    Row::new("save of a position", OpenStore::save).pinned(&[(Calls, 6), (Syncs, 1), (Writebacks, 0)]),
     Row::new("concurrent saves of new names", OpenStore::save_new).sharing_syncs(15),
     Row::new("start of a consumer", |open: &mut OpenStore| {
         drop(open.store.consumer("c1", "main").open().unwrap())

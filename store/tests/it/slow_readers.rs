@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use kseg_io_backends::{Backend, Call, Moment, Watched};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
 use kseg_log::file_scan::image::DirSnapshot;
 use kseg_log::verify::{Finding, Problem, Severity, Verifier};
 use kseg_log::{Log, ReadError};
@@ -23,6 +23,8 @@ type Change = fn(&mut Writer, u64);
 
 struct Writer {
     disk: Arc<dyn Backend>,
+    /// The writer's view of the disk.
+    own: Arc<Faulty>,
     store: Store,
     config: TopicConfig,
 }
@@ -31,11 +33,12 @@ impl Writer {
     /// Opens a store whose topic `t` has six records in the first of two partitions.
     fn new(config: TopicConfig) -> Writer {
         let disk = memory();
-        let store = builder(disk.clone()).open("/data").unwrap();
+        let own = Arc::new(Faulty::new(disk.clone()));
+        let store = builder(own.clone()).open("/data").unwrap();
         // Small indexes make the segments roll.
         let config = config.partitions(2).set("segment.index.bytes", 24).set("index.interval.bytes", 1);
 
-        let writer = Writer { disk, store, config };
+        let writer = Writer { disk, own, store, config };
         writer.append(6);
         writer
     }
@@ -52,7 +55,9 @@ impl Writer {
         self.store.topic_with("t", config).unwrap();
     }
 
+    /// Removes a file. The writer cannot look it up, so it continues instead of stopping at its next sync.
     fn lose(&self, path: &str) {
+        self.own.inject(Fault::on(Call::Stat).under(path).error(Fault::EMFILE).always());
         assert!(self.disk.names().remove(path.as_ref()).unwrap(), "{path} does not exist");
     }
 

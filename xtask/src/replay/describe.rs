@@ -106,8 +106,11 @@ fn batch(batch: &Batch<'_>, position: usize, records: bool) -> Result<Value, Fai
     put("crc", json!(header.crc()));
     put("valid", json!(valid));
     if records && valid {
-        let list: Result<Vec<Value>, Failure> =
-            batch.skip_checksum().records(&mut scratch, DECOMPRESSED_LIMIT)?.map(|r| Ok(record(&r?))).collect();
+        let list: Result<Vec<Value>, Failure> = batch
+            .skip_checksum()
+            .records(&mut scratch, DECOMPRESSED_LIMIT)?
+            .map(|r| Ok(record(&r?)))
+            .collect();
         put("records", Value::Array(list?));
     }
     Ok(Value::Object(out))

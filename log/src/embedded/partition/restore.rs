@@ -426,7 +426,9 @@ fn len_with_records_in(stored: &[u8], batches: &[u8]) -> usize {
             if own.as_bytes() == batch.as_bytes() || (start == 0 && own.verify().is_err()) {
                 return Some(());
             }
-            cursor.open(&own.skip_checksum().into(), stored, start, batch.base_offset()?, i32::MAX as usize).ok()?;
+            cursor
+                .open(&own.skip_checksum().into(), stored, start, batch.base_offset()?, i32::MAX as usize)
+                .ok()?;
         }
         batch.skip_checksum().records(&mut scratch, i32::MAX as usize).ok()?.try_for_each(|record| {
             let (record, own) = (record.ok()?, cursor.next(stored).ok()??);

@@ -147,7 +147,12 @@ impl RecordBuffer {
                 .contains(&batch.last_offset())
             && batch.records_count() > Some(batch.last_offset_delta().max(0))
             && !(batch.is_control() || batch.is_transactional() || batch.attributes().is_compressed());
-        if !is_usual || self.cursor.open(&batch.skip_checksum().into(), &self.bytes, start, from, DECOMPRESSED_MAX).is_err() {
+        if !is_usual
+            || self
+                .cursor
+                .open(&batch.skip_checksum().into(), &self.bytes, start, from, DECOMPRESSED_MAX)
+                .is_err()
+        {
             return false;
         }
 
