@@ -148,8 +148,8 @@ impl Restore {
     /// The archive is only read, and its writer may be running. Gaps that it already lists do not fail the call, so check
     /// [`is_complete`](RestoreReport::is_complete).
     ///
-    /// After a crash or a failed request, `dir` does not open, and the next restore into it keeps what was downloaded. After
-    /// another error, `dir` is empty again, unless more than 16 MiB were downloaded.
+    /// Only its owner can access `dir` afterwards. After an error or a crash, it does not open. The next restore into it keeps
+    /// what was downloaded before a crash or a failed request, and any download of more than 16 MiB.
     ///
     /// With [`topic`](Self::topic), `dir` can also be a closed store that lacks those topics. They are added with new ids, as
     /// by [`restore_topic`](kseg_store::ReadOnlyStore::restore_topic). After an error or a crash, the store opens with each

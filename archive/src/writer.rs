@@ -13,6 +13,7 @@
 //! Each upload includes the new part of the active segments. These pieces are merged as they grow, and replaced by the
 //! whole segment once it is sealed. Sealed segments below 128 KiB are merged once a partition has 32 of them.
 
+mod access;
 mod ahead;
 mod broker;
 mod claim;
@@ -44,7 +45,7 @@ use std::time::Duration;
 use kseg_format::Offset;
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use kseg_log::{Clock, SystemClock};
-use kseg_store::archive_parts::{Cut, DELETED_TOPIC_PREFIX, Failure, POSITIONS_TOPIC, Source};
+use kseg_store::archive_parts::{Cut, DELETED_TOPIC_PREFIX, Failure, POSITIONS_TOPIC, Readers, Source};
 
 pub(crate) use self::broker::Broker;
 pub(crate) use self::commit::Head;
@@ -116,6 +117,8 @@ pub(crate) struct Writer {
     /// The time between uploads.
     interval: Duration,
     is_claimed: bool,
+    /// The users who can read the source, once a local archive has needed them.
+    readers: Option<Readers>,
     /// Whether the directory replaces archived records that differ from its own.
     pub(crate) force: bool,
     /// The partitions that continue the archive, by folder, with their end offset and folder id at that time.
@@ -178,6 +181,7 @@ impl Writer {
             limits: archive.limits,
             interval: archive.interval,
             is_claimed: false,
+            readers: None,
             force: false,
             compared,
             checked,
@@ -215,6 +219,7 @@ impl Writer {
             self.staged = self.manifest().map(|current| current.staged.clone()).unwrap_or_default();
             self.is_audited = false;
         }
+        self.restrict_access(source).map_err(Error::local)?;
         self.head.remove_old_manifests()?;
         let mut upload = Upload {
             transfers: Transfers::new(self.head.bucket.clone(), &self.suspects),

@@ -35,6 +35,7 @@ macro_rules! own_files {
 
 own_files! {
     MANIFEST               "kseg-manifest"          Name   DataDir   "The format version, and the data that must exist.",
+    OUTDATED_MANIFEST      "kseg-manifest.outdated" Name   DataDir   "A manifest that a full disk could not update.",
     TOPICS                 "kseg-topics.json"       Name   DataDir   "The topics and their settings.",
     TOPIC_CHANGES          "kseg-topics.changes"    Name   DataDir   "Recent changes of topics, and the manifest's seal.",
     CONFIG                 "kseg-config.json"       Name   DataDir   "Default settings, and those of single partitions.",
@@ -54,6 +55,7 @@ own_files! {
     BACKUP_MANIFEST        "kseg-backup.json"       Name   DataDir   "The contents of a backup.",
     BACKUP_STAGING         "kseg-backup.tmp"        Prefix DataDir   "The folders of an unfinished backup.",
     BACKUP_HELD_PREFIX     "kseg-backup.held."      Prefix DataDir   "A deleted file that a running backup needs.",
+    UNFINISHED_COPY        "kseg-unfinished"        Name   DataDir   "The marker of a backup or restore that has no data yet.",
     PROBE_PREFIX           ".kseg-probe-"           Prefix DataDir   "A test of the file system by `kseg-io-backends`.",
     OLD_RESUME_POINTS      "kseg-resume"            Name   DataDir   "The resume points of format version 3.",
     EVICTING_JOURNAL       "kseg-evicting."         Prefix DataDir   "A part of the journal that a recovery reads back.",

@@ -6,6 +6,7 @@
 //! files open. If the writer removes a record of its cut before it is copied, it keeps what it has staged, and takes a new
 //! cut that pins the segments of such partitions.
 
+mod access;
 pub(crate) mod archive;
 mod commit;
 mod copier;
@@ -19,6 +20,7 @@ mod segment;
 mod snapshot;
 mod standby;
 mod target;
+mod unfinished;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -27,6 +29,7 @@ use std::sync::Arc;
 use kseg_io_backends::{IoError, as_background};
 use kseg_log::ReadError;
 
+pub use self::access::Readers;
 pub use self::commit::CONFIG_FILE;
 pub(crate) use self::commit::finish_interrupted;
 use self::copier::Copier;
@@ -37,6 +40,7 @@ pub use self::scan::Directory;
 use self::snapshot::Snapshot;
 pub(crate) use self::standby::Standby;
 use self::target::Target;
+pub use self::unfinished::{create_marked, write_notice};
 use crate::tasks::worker::Worker;
 use crate::{Backend, Error, ReadOnlyStore, Result, Store};
 
@@ -84,8 +88,9 @@ impl Store {
     ///
     /// An update copies only new and changed segments, and the new end of a segment that grew. It needs space for those
     /// next to the previous backup. After an error or a crash, `path` opens as the previous backup or as the new one.
-    /// An unfinished first backup does not open. If it stopped before its first write, `path` is still an empty or missing
-    /// directory, in which [`Store::open`] creates a new store.
+    /// An unfinished first backup does not open.
+    ///
+    /// Each call takes the access to `path` from the users who cannot read the store.
     ///
     /// Offloaded records are not copied. The copy names their archive, and reads them when it is opened with it.
     ///

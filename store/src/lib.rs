@@ -52,8 +52,8 @@ pub mod archive_parts {
 
     pub use crate::backup::archive::{Attached, Tier};
     pub use crate::backup::{
-        CONFIG_FILE, Cut, Directory, Failure, ID_FILE, Listing, OpenStore, Source, Span, TopicEntry,
-        topics_file,
+        CONFIG_FILE, Cut, Directory, Failure, ID_FILE, Listing, OpenStore, Readers, Source, Span, TopicEntry,
+        create_marked, topics_file, write_notice,
     };
     pub use crate::open::import::{Import, RESTORE_STAGING};
     pub use crate::space::remote::{Chunk, Chunks, DELETED_TOPIC_PREFIX, Key, Remote, archive_error};

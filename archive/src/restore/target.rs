@@ -10,9 +10,12 @@ use kseg_format::{
 };
 use kseg_io_backends::{Held, IoError, Kind, Op, OpenHow, StdBackend, write_all};
 use kseg_log::file_scan::image::Offloaded;
+use kseg_log::own_files::UNFINISHED_COPY;
 use kseg_log::repair::Repair;
 use kseg_log::{CLUSTER_METADATA_TOPIC, LoadOptions, LogDir, LogDirOptions};
-use kseg_store::archive_parts::{ID_FILE, RESTORE_STAGING, move_entry, positions_file, topics_file};
+use kseg_store::archive_parts::{
+    ID_FILE, RESTORE_STAGING, Readers, create_marked, move_entry, positions_file, topics_file, write_notice,
+};
 use kseg_store::{Backend, Store};
 
 use super::RestoreReport;
@@ -57,9 +60,10 @@ impl Target {
             Some(stat) if stat.kind == Kind::Dir => {
                 let notice = names.read(&self.dir.join(LogDir::TOPICS_FILE), 1024).ok().flatten();
                 self.is_resumed = notice.is_some_and(|notice| notice.starts_with(NOTICE_START));
-                // A crash can leave the lock and the notice's temporary file.
+                // A crash can leave the lock, the marker and the notice's temporary file.
                 let is_spare = |name: &str| {
-                    ["lost+found", LOCK].contains(&name) || name == format!("{}.tmp", LogDir::TOPICS_FILE)
+                    ["lost+found", LOCK, UNFINISHED_COPY].contains(&name)
+                        || name == format!("{}.tmp", LogDir::TOPICS_FILE)
                 };
                 let entries = names.list(&self.dir).map_err(Error::local)?;
                 self.is_resumed || entries.iter().all(|entry| entry.name.to_str().is_some_and(is_spare))
@@ -76,26 +80,32 @@ impl Target {
         is_unused.then_some(()).ok_or_else(problem)
     }
 
-    /// Keeps out other restores and stores, and marks the directory as unfinished.
+    /// Keeps out other restores, stores and users, and marks the directory as unfinished.
     pub(super) fn lock(&mut self) -> Result<()> {
         let backend = self.backend.clone();
-        backend.names().create_dir_durably(&self.dir).map_err(Error::local)?;
-        self.lock = Some(backend.names().lock(&self.dir.join(LOCK)).map_err(Error::local)?);
+        let names = backend.names();
+        if names.stat(&self.dir).map_err(Error::local)?.is_none() {
+            create_marked(&*backend, &self.dir).map_err(Error::local)?;
+        }
+        names.sync_ancestors(&self.dir).map_err(Error::local)?;
+
+        self.lock = Some(names.lock(&self.dir.join(LOCK)).map_err(Error::local)?);
         self.check_unused()?;
-        self.write(LogDir::TOPICS_FILE, NOTICE)
+        write_notice(&*backend, &self.dir, NOTICE).map_err(Error::local)?;
+
+        // An archive does not record who could read its source.
+        Readers::Nobody.restrict(&*backend, &self.dir).map_err(Error::local)
     }
 
-    /// Empties the directory after `error`, unless the next restore should continue the download.
+    /// Leaves only the notice after `error`, unless the next restore should continue the download.
     pub(super) fn abandon(&self, error: &Error) {
         let is_kept =
             matches!(error, Error::Request { .. }) || self.is_resumed || self.progress.bytes > KEPT_BYTES;
-        // Recovery may have failed after the notice was replaced.
-        let _ = self.write(LogDir::TOPICS_FILE, NOTICE);
-        // The first error matters more, and a directory that keeps the notice does not open.
-        if !is_kept && self.clear(&self.dir, &BTreeSet::new()).is_ok() {
-            [LogDir::TOPICS_FILE, LOCK]
-                .into_iter()
-                .for_each(|name| drop(self.backend.names().remove(&self.dir.join(name))));
+
+        // Recovery may have failed after the notice was replaced. The first error matters more than these.
+        let has_notice = write_notice(&*self.backend, &self.dir, NOTICE).is_ok();
+        if has_notice && !is_kept {
+            let _ = self.clear(&self.dir, &BTreeSet::new());
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests of archives in a local directory and in memory.
 #![cfg(not(loom))]
 
+mod access;
 mod backup;
 mod broker;
 mod concurrency;

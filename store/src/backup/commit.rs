@@ -37,7 +37,8 @@ pub const CONFIG_FILE: &str = own_files::CONFIG;
 /// The end of the name of a partition's staged file.
 const STAGED: &str = ".staged";
 /// The prefixes of the files that a backup or its opening adds, and that must not outlive it.
-const LEFTOVERS: [&str; 8] = [
+const LEFTOVERS: [&str; 9] = [
+    own_files::UNFINISHED_COPY,
     own_files::RESERVE_PREFIX,
     own_files::JOURNAL_PREFIX,
     own_files::PENDING_PREFIX,
@@ -67,7 +68,7 @@ pub(crate) fn is_unfinished(backend: &dyn Backend, dir: &Path) -> Result<bool> {
     image::is_unfinished_backup(backend, dir).map_err(Error::storage)
 }
 
-pub(super) fn mark_unfinished(backend: &dyn Backend, dir: &Path) -> Result<()> {
+fn mark_unfinished(backend: &dyn Backend, dir: &Path) -> Result<()> {
     backend.names().replace(&dir.join(LogDir::TOPICS_FILE), image::BACKUP_NOTICE).map_err(Error::storage)
 }
 

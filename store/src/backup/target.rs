@@ -7,18 +7,19 @@ use std::sync::Arc;
 use kseg_format::{Batch, Batches, CleanShutdown, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Held, Kind, RawFile};
 use kseg_log::file_scan::image;
+use kseg_log::own_files::UNFINISHED_COPY;
 use kseg_log::{Log, LogDir, ReadEvent};
 
-use super::Failure;
 use super::commit::{self, LOCK, STAGING};
 use super::cut::{Cut, Source, directory_identity};
 use super::manifest::{self, BackupManifest};
 use super::scan::Directory;
+use super::{Failure, Readers, create_marked, write_notice};
 use crate::topics::positions::{self, Key, Overflow};
 use crate::{Backend, Error, Result};
 
-/// The entries of a directory that counts as empty. A backup can leave the last two before it has marked the directory.
-const IGNORED: [&str; 3] = ["lost+found", LOCK, "kseg-topics.json.tmp"];
+/// The entries of a directory that counts as empty. A backup can leave the last three before it has written its notice.
+const IGNORED: [&str; 4] = ["lost+found", LOCK, UNFINISHED_COPY, "kseg-topics.json.tmp"];
 
 pub(super) struct Target {
     pub(super) backend: Arc<dyn Backend>,
@@ -42,7 +43,7 @@ impl Target {
             return Err(refusal(&path, "it is inside another store"));
         }
         match names.stat(&path).map_err(Error::storage)? {
-            None => names.create_dir_all(&path).map_err(Error::storage)?,
+            None => create_marked(&*backend, &path).map_err(Error::storage)?,
             Some(stat) if stat.kind != Kind::Dir => return Err(refusal(&path, "it is not a directory")),
             Some(_) => {}
         }
@@ -53,7 +54,7 @@ impl Target {
         if check_kind(&*backend, &path)? {
             // A later backup finds the mark and does not sync the directory's name again.
             names.sync_ancestors(&path).map_err(Error::storage)?;
-            commit::mark_unfinished(&*backend, &path)?;
+            write_notice(&*backend, &path, image::BACKUP_NOTICE).map_err(Error::storage)?;
         }
         let previous = match commit::recover(&*backend, &path)? {
             true => BackupManifest::read(&*backend, &path)?,
@@ -66,6 +67,9 @@ impl Target {
             target.check_source(source)?;
             target.check_unwritten()?;
         }
+
+        let readers = Readers::of(source.backend(), source.path());
+        readers.restrict(&*target.backend, &target.path).map_err(Error::storage)?;
         target.backend.names().create_dir_durably(&target.staging).map_err(Error::storage)?;
         Ok(target)
     }

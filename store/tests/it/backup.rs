@@ -1,5 +1,6 @@
 //! Backups: their contents, incremental updates, refused targets, concurrent changes and interruptions.
 
+mod access;
 mod busy;
 mod checked;
 mod concurrent;

@@ -31,7 +31,7 @@ fn prepare(backend: Arc<dyn Backend>, repeated: bool) -> (Store, Option<Contents
 
 /// Checks that the target opens as a whole backup or not at all.
 fn check(disk: &Arc<dyn Backend>, previous: Option<&Contents>, new: &Contents, finished: bool, case: &str) {
-    let started = disk.names().stat("/backup/kseg-topics.json".as_ref()).unwrap().is_some();
+    let started = disk.names().stat("/backup".as_ref()).unwrap().is_some();
     let readable = builder(disk.clone()).open_read_only("/backup").and_then(|store| store.topics());
     match builder(Arc::new(Overlay::new(disk.clone()))).open("/backup") {
         Ok(store) if started => {
@@ -40,7 +40,7 @@ fn check(disk: &Arc<dyn Backend>, previous: Option<&Contents>, new: &Contents, f
             assert!(found == *new || (!finished && Some(&found) == previous), "{case}: a mixed backup");
             assert!(readable.ok().is_none_or(|topics| topics == store.topics()), "{case}");
         }
-        // The directory is still empty.
+        // The directory does not exist yet.
         Ok(store) => assert!(previous.is_none() && !finished && store.topics().is_empty(), "{case}"),
         Err(error) => {
             assert!(previous.is_none() && !finished && readable.is_err(), "{case}: {error}");
