@@ -84,7 +84,7 @@ impl<'a> ClosedJournal<'a> {
     pub(crate) fn find_damage(&self) -> Result<Option<IoError>, IoError> {
         let mut first = None;
         replay(self.backend, self.dir, |event| {
-            if let Event::Damage { path, position } = event {
+            if let Event::Damage { path, position, .. } = event {
                 let cause = format!("damaged at position {position}; `replay` reads the remaining entries");
                 let error = IoError::new("replay", path, io::Error::new(ErrorKind::InvalidData, cause));
                 first.get_or_insert(error.with_verdict(Verdict::Damaged));

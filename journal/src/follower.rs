@@ -229,7 +229,7 @@ impl Follower {
             let Some(damaged) = reader.damage_at(position, end_min)? else { return Ok(()) };
             debug_assert!(damaged.end > position);
 
-            each(Event::Damage { path: &reader.path, position }, locate(&(0..0)));
+            each(Event::Damage { path: &reader.path, position, ends_early: false }, locate(&(0..0)));
             if let Some((header, frame)) = &damaged.corrected {
                 for entry in header.entries(frame) {
                     each(Event::LostEntry(&frame[entry.clone()]), locate(&entry));

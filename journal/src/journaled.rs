@@ -239,7 +239,7 @@ impl<T: Target> Journaled<T> {
 fn check_frames(backend: &dyn Backend, dir: &Path) -> Result<bool, IoError> {
     let mut is_torn = false;
     replay_with_losses(backend, dir, |event| match event {
-        Event::Damage { path, position }
+        Event::Damage { path, position, .. }
         | Event::InvalidLastFrame { path, position, was_complete: true, .. } => {
             let cause = format!(
                 "damaged at position {position}, so nothing was applied; compare your files with the entries of \

@@ -52,6 +52,15 @@ impl Mark {
         (self.header == earlier.header).then(|| self.frame.saturating_sub(earlier.frame))
     }
 
+    /// Returns whether the frame at `position` of the journal file at `path` is known to have been committed.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read.
+    pub fn covers(self, backend: &dyn Backend, path: &Path, position: u64) -> Result<bool, IoError> {
+        let Opened::Valid(reader) = Opened::at(backend, path)? else { return Ok(false) };
+        Ok(reader.header == self.header && position <= self.frame)
+    }
+
     /// Returns the name of a journal file in `dir` that is missing, invalid or older than the mark.
     ///
     /// # Errors

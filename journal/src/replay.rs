@@ -27,6 +27,8 @@ pub enum Event<'a> {
         path: &'a Path,
         /// The position of the first unreadable byte.
         position: u64,
+        /// Whether the file only lacks its last frames, as an older copy of it does. Only a replay sets it.
+        ends_early: bool,
     },
     /// A last frame that was damaged after its commit, or torn by a power loss. Only from [`replay_with_losses`].
     #[non_exhaustive]
@@ -80,7 +82,7 @@ pub fn replay_with_losses<E: From<IoError>>(
     for path in FILE_NAMES.map(|name| dir.join(name)) {
         match Opened::at(backend, &path)? {
             Opened::Valid(reader) => readers.push(reader),
-            Opened::Damaged => each(Event::Damage { path: &path, position: 0 })?,
+            Opened::Damaged => each(Event::Damage { path: &path, position: 0, ends_early: false })?,
             Opened::Absent => absent = Some(path),
         }
     }
@@ -92,7 +94,7 @@ pub fn replay_with_losses<E: From<IoError>>(
         && matches!(Opened::at(backend, &first)?, Opened::Absent)
         && exists(0)?
     {
-        each(Event::Damage { path: &first, position: 0 })?;
+        each(Event::Damage { path: &first, position: 0, ends_early: false })?;
     }
     // Both are checked again, because a running writer may be creating or removing the journal.
     if let (Some(path), [Reader { file, header, extent: Some(_), .. }]) = (&absent, &readers[..])
@@ -101,7 +103,7 @@ pub fn replay_with_losses<E: From<IoError>>(
         && matches!(Opened::at(backend, path)?, Opened::Absent)
         && matches!(read_header(&**file)?, Some((_, Some(_))))
     {
-        each(Event::Damage { path, position: 0 })?;
+        each(Event::Damage { path, position: 0, ends_early: false })?;
     }
     readers.sort_by_key(|reader| reader.header);
     // The first frame of the newer file shows where the older one must end.
@@ -216,7 +218,7 @@ impl Reader {
                     let was_complete = frame.was_complete(self.header.generation);
                     each(Event::InvalidLastFrame { path, position, bytes: &frame.stored, was_complete })?
                 }
-                _ => each(Event::Damage { path, position })?,
+                _ => each(Event::Damage { path, position, ends_early: next.is_none() && invalid.is_none() })?,
             }
 
             if let Some((header, frame)) = invalid.and_then(|frame| frame.corrected) {

@@ -28,6 +28,10 @@ pub(crate) struct DirStore {
     was_sealed: bool,
     /// Whether the directory is a plain copy of a store that was open.
     was_live_copy: bool,
+    /// Whether the directory had a file of the journal.
+    had_journal: bool,
+    /// Whether the store was not closed, and had lost the manifest that would claim its journal.
+    may_have_had_journal: bool,
     /// Whether the manifest stands for the folders of partitions until they are opened.
     pub(super) trusts_folders: bool,
     /// Disabled unless the options give it a size.

@@ -192,15 +192,10 @@ pub(crate) fn after_load(log: &mut Log, mode: RecoveryMode) -> Result<()> {
 
 // Opening a directory
 
-/// Fails if a store has lost the entry of a topic, or its journal unless `repair` accepts that.
+/// Fails if a store has lost the entry of a topic, or entries of its journal unless `repair` accepts that.
 pub(crate) fn check_dir(dir: &DirInner, repair: Option<RepairLog<'_>>) -> Result<()> {
     dir.check_topics()?;
-    if repair.is_none()
-        && let Some(loss) = dir.journal_loss()?
-    {
-        return Err(loss.into());
-    }
-    Ok(())
+    if repair.is_some() { Ok(()) } else { dir.check_journal() }
 }
 
 /// Stores and seals the manifest. The caller then syncs the directory.

@@ -194,6 +194,9 @@ impl Manifest {
     }
 
     fn delete_topic(&mut self, name: &str) -> bool {
+        // The journal's claim outlasts those of the partitions.
+        self.journalled.retain(|partition, _| partition.topic != name);
+
         let partitions = self.partitions_of(name);
         for partition in &partitions {
             self.delete_partition(partition);
@@ -258,7 +261,8 @@ impl Manifest {
 
     /// Returns the offsets of a partition that only the journal is known to have had.
     pub(crate) fn journalled_offsets(&self, partition: &TopicPartition) -> Option<Range<Offset>> {
-        Some(self.partitions.get(partition)?.offsets.end..*self.journalled.get(partition)?)
+        let durable = self.partitions.get(partition).map_or(Offset::ZERO, |claim| claim.offsets.end);
+        Some(durable..*self.journalled.get(partition)?)
     }
 
     /// Notes that the journal has the records of a partition up to `end`, unless the table is full.
@@ -406,11 +410,30 @@ impl Manifest {
         has_losses && !has_claims
     }
 
+    /// Returns whether the losses and the durable ends of an `earlier` manifest are still true.
+    fn continues(&self, earlier: &Manifest) -> bool {
+        let has_reached = |(partition, claim): (&TopicPartition, &PartitionClaim)| {
+            let id = earlier.topics.get(&partition.topic).map(TopicClaim::id);
+            let is_deleted = id.is_some_and(|id| id != Uuid::ZERO && self.deleted.contains(&id));
+            let end = self.partitions.get(partition).map_or(Offset::ZERO, |own| own.offsets.end);
+            is_deleted || end >= claim.offsets.end
+        };
+
+        self.accepted == earlier.accepted
+            && self.unresolved == earlier.unresolved
+            && earlier.partitions.iter().all(has_reached)
+    }
+
+    /// Drops the claim to the journal.
+    pub(crate) fn drop_journal(&mut self) {
+        self.apply(Change::Journal(None));
+    }
+
     /// Drops the claims that another writer may have made false. `topics` are those that it has left.
+    ///
+    /// The claim to the journal stays, because a broker does not remove those files.
     pub(crate) fn drop_claims(&mut self, topics: &Topics) {
         self.outdated_topics = None;
-        self.journal = None;
-        self.journalled.clear();
         self.unresolved.retain(|partition, _| {
             let id = topics.0.get(&partition.topic).map(|topic| topic.id);
             id.is_some() && id == self.topics.get(&partition.topic).map(TopicClaim::id)

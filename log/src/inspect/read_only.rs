@@ -15,6 +15,7 @@ mod intact;
 pub(crate) mod journal;
 mod layout;
 pub(crate) mod losses;
+pub(crate) mod newest;
 pub(crate) mod offloaded;
 mod partition;
 mod reader;

@@ -88,7 +88,11 @@ impl JournalReplay {
         let dry_run = repair.dry_run;
         let read = if dry_run { Summary::of_idle } else { Summary::of };
         let summary = read(backend, &self.root)?;
-        let loss = snapshot.journal_loss(backend)?;
+        let mut loss = snapshot.journal_loss(backend)?;
+        if !dry_run && loss.is_none() {
+            // The lock is that of this repair.
+            loss = snapshot.journal_loss_without_manifest(backend)?;
+        }
         if summary.is_none() && loss.is_none() {
             return Ok(());
         }
@@ -151,7 +155,7 @@ impl JournalReplay {
         let is_intact = !lacks_frames && lost.is_empty() && self.deferred.is_empty();
         // If the segments are complete, a dry run has found nothing wrong.
         self.journal = !dry_run || !self.incomplete.is_empty() || !is_intact;
-        let (kind, message) = match (self.journal, summary.needs_repair()) {
+        let (kind, message) = match (self.journal, summary.has_inner_damage()) {
             (false, _) => {
                 (StepKind::Advice, "the segments hold all records of the journal; the next writer removes it")
             }

@@ -3,6 +3,7 @@
 //! | The damage is in | Use |
 //! |---|---|
 //! | A store that does not open | [`repair_store`] |
+//! | A plain copy of a running store | [`repair_store_into`] with [`Accept::NewestOnly`] |
 //! | A partition that a running store cannot open | [`repair_unopened`] |
 //! | A partition whose repair does not fit on the disk | [`open_store`] leaves it to [`KnownDamage`] |
 //! | The journal or one of its partitions, on a full disk | [`open_store`] |
@@ -47,8 +48,9 @@ use self::segment::SegmentPlan;
 use super::action::{Action, Save};
 use super::files::Files;
 use super::plan::Draft;
-use super::{Repair, Step, manifest};
+use super::{Repair, Step, StepKind, manifest};
 use crate::error::Result;
+use crate::inspect::read_only::newest;
 use crate::inspect::read_only::offloaded::deleted_before;
 use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::dir_shared::policy::space_for_repair;
@@ -69,12 +71,24 @@ pub enum Extent {
     Redundant,
 }
 
+/// The losses that the repair of a whole store accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Accept {
+    /// Any loss. Whole segments are saved, as by `kseg repair`.
+    All,
+    /// Any loss. Only the damaged bytes are saved.
+    Unattended,
+    /// Only missing records at the end of a partition, which a plain copy of a running store can lack.
+    NewestOnly,
+}
+
 /// Repairs the closed store at `path`. The backend must use buffered I/O.
 ///
 /// Unless it `is_unattended`, the repair saves whole segments, as `kseg repair` does.
 pub fn repair_store(backend: Arc<dyn Backend>, path: &Path, is_unattended: bool) -> Result<Vec<Step>> {
+    let accept = if is_unattended { Accept::Unattended } else { Accept::All };
     let mut steps = Vec::new();
-    repair_store_into(backend, path, is_unattended, &mut steps)?;
+    repair_store_into(backend, path, accept, &mut steps)?;
     Ok(steps)
 }
 
@@ -82,14 +96,18 @@ pub fn repair_store(backend: Arc<dyn Backend>, path: &Path, is_unattended: bool)
 pub fn repair_store_into(
     backend: Arc<dyn Backend>,
     path: &Path,
-    is_unattended: bool,
+    accept: Accept,
     steps: &mut Vec<Step>,
 ) -> Result<()> {
-    let repair = if is_unattended { options(&backend) } else { Repair::new(backend) };
+    let repair =
+        if accept == Accept::Unattended { options(&backend) } else { Repair::new(Arc::clone(&backend)) };
 
     // The first plan may only replay the journal.
     for _ in 0..2 {
         let mut plan = repair.plan(path)?;
+        if accept == Accept::NewestOnly {
+            check_newest_only(&*backend, path, plan.steps())?;
+        }
 
         let applied = plan.apply();
         steps.extend_from_slice(plan.steps());
@@ -98,6 +116,19 @@ pub fn repair_store_into(
         if !plan.needs_second_pass() {
             break;
         }
+    }
+    Ok(())
+}
+
+/// Fails if the `steps` of a repair give up more than the newest records of the store in `root`.
+fn check_newest_only(backend: &dyn Backend, root: &Path, steps: &[Step]) -> Result<()> {
+    newest::check_journal(backend, root)?;
+
+    for step in steps.iter().filter(|step| step.kind == StepKind::Lost) {
+        let Some(lost) = &step.offsets else { continue };
+        let is_file = step.path.extension().is_some_and(|extension| extension == "log");
+        let folder = step.path.parent().filter(|_| is_file).unwrap_or(&step.path);
+        newest::check_partition(backend, root, folder, lost)?;
     }
     Ok(())
 }
@@ -190,7 +221,7 @@ fn plan_deleted(dir: &LogDir, backend: &dyn Backend, partition: &TopicPartition)
 
         let path = files.path(base, FileKind::Log);
         let edits = deleted.iter().map(|damage| damage.edit.clone()).collect();
-        draft.note(super::StepKind::Rebuild, &path, "remove damaged records that were already deleted");
+        draft.note(StepKind::Rebuild, &path, "remove damaged records that were already deleted");
         check_space(backend, dir.path(), files.size(base, FileKind::Log))?;
         draft.actions.push(Action::Rewrite(path, edits, Save::Damage));
     }

@@ -16,7 +16,7 @@ use crate::inspect::read_only::journal::{Missing, PendingFile, Summary, locate, 
 pub(super) fn damage(backend: &dyn Backend, root: &Path, report: &mut Report) {
     let Some(summary) = report.readable(Summary::of_idle(backend, root)).flatten() else { return };
     for damage in &summary.damage {
-        let message = match damage.is_last_frame {
+        let message = match damage.may_be_torn {
             true => {
                 "the last frame of the journal is invalid, so its records may be lost; the next open or `kseg repair` saves it to a .cut file"
             }
@@ -27,7 +27,7 @@ pub(super) fn damage(backend: &dyn Backend, root: &Path, report: &mut Report) {
         let bytes = damage.position.map(|position| position..position);
         let finding = Finding { bytes, ..Finding::new(Problem::JournalDamage, &damage.path, message) };
         // A power loss can tear the last frame before it is acknowledged.
-        report.add(finding.error_if(!damage.is_last_frame || damage.is_measured));
+        report.add(finding.error_if(!damage.may_be_torn || damage.is_measured));
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kseg_io_backends::{BackendSpec, Engine, Kind, StdBackend};
 use kseg_log::file_scan::image::{DirSnapshot, DirState, check_version};
-use kseg_log::repair::unattended::{open_store, repair_store_into};
+use kseg_log::repair::unattended::{Accept, open_store, repair_store_into};
 use kseg_log::store_api::StoreDir;
 use kseg_log::{
     ConfigOrigin, ConfigResolver, ConfigSources, DirContents, LogConfig, LogDir, LogDirOptions, Scheduler,
@@ -249,8 +249,8 @@ impl StoreBuilder {
     /// A topic that has lost a file is unavailable until the file is back or the loss is accepted. A topic whose files
     /// are not writable is unavailable until they are. The other topics work.
     ///
-    /// A plain copy of a store that was open or had crashed can have files from different moments. If it lacks records, its
-    /// first open repairs it, reports their offsets and does not use them again.
+    /// A plain copy of a store that was open or had crashed can have files from different moments. If it lacks only the newest
+    /// records of its partitions, its first open reports their offsets and does not use them again. Any other loss is an error.
     ///
     /// [`Store::recovery`] reports anything that recovery removed. If the directory is renamed later, the store continues
     /// in it on Linux and fails elsewhere. It does not access another directory that takes the path.
@@ -287,7 +287,12 @@ impl StoreBuilder {
         let backend = Arc::new(ReserveBackend::new(&Reserve::find(Arc::clone(&backend), backend, path)));
 
         let mut steps = Vec::new();
-        let repaired = repair_store_into(backend, path, self.self_repair, &mut steps).map_err(Error::from);
+        let accept = match (self.self_repair, self.truncate_corrupt) {
+            (true, _) => Accept::Unattended,
+            (false, true) => Accept::All,
+            (false, false) => Accept::NewestOnly,
+        };
+        let repaired = repair_store_into(backend, path, accept, &mut steps).map_err(Error::from);
 
         let mut warnings = vec![cause];
         warnings.extend(describe(&steps));

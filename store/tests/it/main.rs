@@ -21,6 +21,7 @@ mod identity;
 mod image;
 mod journal;
 mod kill;
+mod known_losses;
 mod lifecycle;
 mod light_writers;
 mod losses;

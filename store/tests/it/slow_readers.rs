@@ -177,7 +177,7 @@ fn a_backup_does_not_judge_the_gaps_of_a_topic_by_its_successor() {
         }
         writer.store.run_maintenance().unwrap();
         // A compaction stores its progress only after its swap.
-        writer.lose("/data/cleaner-offset-checkpoint");
+        writer.disk.names().remove("/data/cleaner-offset-checkpoint".as_ref()).unwrap();
 
         let has_replaced = AtomicBool::new(false);
         let source = Watched::new(writer.disk.clone(), move |_, call, path| {

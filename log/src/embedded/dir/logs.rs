@@ -43,14 +43,12 @@ impl DirInner {
         options.log_start_offset = log_start_offset;
         options.clean |= self.store.untouched.lock().remove(partition);
 
-        let lost_start = match (claim, final_claim) {
-            (Some(claim), None) => self.accept_lost_start(partition, claim, log_start_offset)?,
-            _ => None,
-        };
+        if let (Some(claim), None) = (claim, final_claim) {
+            self.check_unclaimed_start(partition, claim, log_start_offset)?;
+        }
 
-        let mut log = self.open_at(&folder, options, mode)?;
+        let log = self.open_at(&folder, options, mode)?;
         self.recheck_claim(&log, claim, is_suspect).inspect_err(|_| log.abandon())?;
-        log.report.lost_offsets.extend(lost_start);
         let log = Arc::new(log);
         self.adopt_log(&log, claim, mode.on_gap)?;
         Ok(log)

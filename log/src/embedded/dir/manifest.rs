@@ -1,11 +1,11 @@
 //! Checking a store against its manifest when it is opened, and keeping the claims about its topics up to date.
 
-use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
+use kseg_segment::{FileKind, Suffix, file_name};
 
 use crate::embedded::dir_shared::resume::ClosedLog;
 use crate::embedded::journal::claim::After;
@@ -58,10 +58,11 @@ impl DirInner {
 
     /// Returns the loss of the store's journal, which can affect any partition.
     pub(crate) fn journal_loss(&self) -> Result<Option<Loss>> {
-        self.shared
-            .store
-            .manifest
-            .read(|manifest| losses::of_journal(&*self.options.backend, &self.path, manifest))
+        let backend = &*self.options.backend;
+        if self.store.may_have_had_journal {
+            return losses::of_unclaimed_journal(backend, &self.path);
+        }
+        self.shared.store.manifest.read(|manifest| losses::of_journal(backend, &self.path, manifest))
     }
 
     /// Stores and seals the manifest. Call it before the clean shutdown marker is removed, and then sync the directory.
@@ -239,28 +240,37 @@ impl DirInner {
         })
     }
 
-    /// Stores and returns the loss of a log's first segments, if the manifest had not claimed them yet.
+    /// Fails if a log has lost its first segments before the manifest claimed them, and then claims them.
     ///
-    /// This is not an error, because a power loss can also remove such a segment. Call it before opening the
-    /// log, which removes the evidence.
-    pub(super) fn accept_lost_start(
+    /// The first roll makes the name of its segment durable, so a power loss cannot explain this. Call it before opening the log,
+    /// which removes the evidence.
+    pub(super) fn check_unclaimed_start(
         &self,
         partition: &TopicPartition,
         claim: &PartitionClaim,
         known_start: Offset,
-    ) -> Result<Option<Range<Offset>>> {
+    ) -> Result<()> {
+        /// No segment has this size, so a file that is put back is read.
+        const UNKNOWN_SIZE: u64 = 1 << 32;
+
         if claim.segments.is_none() || !claim.offsets.is_empty() {
-            return Ok(None);
+            return Ok(());
         }
 
         let start = claim.offsets.end.max(known_start);
         let lost = losses::before_first_segment(&*self.options.backend, &self.folder(partition), start)?;
-        let Some(lost) = lost else { return Ok(None) };
+        let Some(lost) = lost else { return Ok(()) };
 
         let manifest = &self.shared.store.manifest;
-        manifest.record([Change::Accept(partition.clone(), lost.clone())]);
+        let claim = PartitionClaim::of_files(lost.clone(), &[(lost.start, UNKNOWN_SIZE)]);
+        manifest.record([
+            Change::Partition(partition.clone(), claim),
+            Change::Unresolved(partition.clone(), Offset::ZERO),
+        ]);
         manifest.sync_if_space()?;
-        Ok(Some(lost))
+
+        let path = self.folder(partition).join(file_name(lost.start, FileKind::Log, Suffix::None));
+        Err(Loss { path, offsets: lost, kind: LossKind::Segment }.into())
     }
 
     /// Replaces the `claim` about a log that has just been opened, unless recovery has removed claimed records.

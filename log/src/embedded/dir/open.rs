@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{TopicPartition, Uuid};
-use kseg_io_backends::{Backend, DirAnchor, Kind};
+use kseg_io_backends::{Backend, DirAnchor, Entry, Kind};
 
 use super::DirStore;
 use super::replay::RepairLog;
@@ -80,6 +80,7 @@ pub(crate) struct StoreFiles {
     /// Whether the directory has a clean shutdown marker.
     has_marker: bool,
     had_altered_topics: bool,
+    had_journal: bool,
     was_live_copy: bool,
     trusts_folders: bool,
 }
@@ -98,7 +99,9 @@ impl StoreFiles {
             snapshot = snapshot.assume_store(backend)?;
         }
 
+        let is_of_journal = |entry: &Entry| kseg_journal::FILE_NAMES.iter().any(|name| entry.name == *name);
         Ok(StoreFiles {
+            had_journal: snapshot.entries()?.iter().any(is_of_journal),
             has_marker,
             had_altered_topics: snapshot.has_altered_topics(),
             was_live_copy: snapshot.state() == DirState::CopyOfOpen,
@@ -122,8 +125,10 @@ impl StoreFiles {
         settings: DirSettings,
         errors: &BackgroundErrors,
     ) -> (DirStore, Arc<DirShared>) {
-        let StoreFiles { stored, has_marker, had_altered_topics, was_live_copy, trusts_folders } = self;
+        let StoreFiles { stored, has_marker, had_altered_topics, had_journal, was_live_copy, trusts_folders } =
+            self;
         let was_sealed = stored.is_sealed;
+        let may_have_had_journal = stored.may_have_had_journal;
         let had_damaged_manifest = stored.is_damaged && stored.manifest.is_store;
 
         let manifest = Arc::new(ManifestWriter::new(options.backend.clone(), path, stored, has_marker));
@@ -141,6 +146,8 @@ impl StoreFiles {
         let store = DirStore {
             had_damaged_manifest,
             had_altered_topics,
+            had_journal,
+            may_have_had_journal,
             was_sealed,
             was_live_copy,
             trusts_folders,

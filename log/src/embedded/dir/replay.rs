@@ -18,9 +18,10 @@
 //! | For an unwritable partition of a store | It waits in the data directory, and the topic is unavailable until it is writable |
 //! | For another partition that cannot be opened | Moved to its `kseg-journal-pending` file, which its next open applies |
 //!
-//! An invalid last frame is dropped with a warning. If one changed bit explains it, or a store's manifest has its
-//! offsets, the warning of each partition names them, and empty batches keep them from being reused. A frame that a
-//! killed process did not finish causes no warning.
+//! An invalid last frame is damage if it was written completely, or if the manifest claims it. Otherwise a crash may have torn
+//! it, and it is dropped with a warning. If one changed bit explains a dropped frame, or a store's manifest has its offsets, the
+//! warning of each partition names them, and empty batches keep them from being reused. A frame that a killed process did not
+//! finish causes no warning.
 //!
 //! If recovery has truncated a log, a replay removes the warning and the `.cut` file only if it has restored the
 //! offsets of all truncated batches.
@@ -43,7 +44,7 @@ use crate::error::class::{ErrorClass, is_permission_denied};
 use crate::error::{Error, Result};
 use crate::formats::chunk::{Chunk, ChunkKind};
 use crate::formats::manifest::Change;
-use crate::inspect::read_only::journal::{Summary, lost_chunks, take_valid_chunk};
+use crate::inspect::read_only::journal::{Damage, Summary, lost_chunks, take_valid_chunk};
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::dir::checkpoints::Offsets;
 use crate::kafka::dir::{DirInner, LogDir};
@@ -176,6 +177,25 @@ impl DirInner {
         Ok(free < space_for_repair(2 * size))
     }
 
+    /// Fails if the journal has lost committed entries, unless the recovery mode accepts that. Changes nothing.
+    pub(crate) fn check_journal(&self) -> Result<()> {
+        if let Some(loss) = self.journal_loss()? {
+            return Err(loss.into());
+        }
+
+        let backend = &*self.options.backend;
+        let accepts_damage = self.shared.settings.recovery_mode().on_gap == OnGap::Fill;
+        if accepts_damage || !self.store.had_journal {
+            return Ok(());
+        }
+        match Damage::find_lost_frame(backend, &self.path)? {
+            Some(Damage { path, position: Some(at), .. }) => {
+                Err(refusal(&path, &format!("at position {at}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Restores the records that exist only in the journal, and returns warnings. The logs that it opens stay open.
     pub(crate) fn replay_journal(&self, repair: Option<RepairLog<'_>>) -> Result<Vec<String>> {
         let backend = &*self.options.backend;
@@ -193,7 +213,7 @@ impl DirInner {
             on_damage = OnDamage::Repair(repair);
         } else if on_gap == OnGap::Fill {
             let summary = Summary::scan(backend, &self.path)?;
-            if summary.needs_repair() || !summary.lost_folders(backend, &self.path).is_empty() {
+            if summary.has_inner_damage() || !summary.lost_folders(backend, &self.path).is_empty() {
                 on_damage = OnDamage::Skip { deferred };
             }
         }

@@ -1,13 +1,18 @@
 //! Recording the journal's progress in a store's manifest, which reveals a lost journal and the offsets that it had.
 //!
-//! The write takes a few microseconds, a tenth of a commit on a fast disk. A commit therefore does it only until the
+//! The claim is synced before the first commit, and stays until the files are removed. A claim that came and went with the entries
+//! would need a sync after each checkpoint.
+//!
+//! A later write takes a few microseconds, a tenth of a commit on a fast disk. A commit therefore does it only until the
 //! limit for the current second is reached. A timer records the later ones together, and all of them while that rate lasts.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kseg_journal::Mark;
+use kseg_journal::{Journal, Mark};
 
 use super::SharedJournal;
+use crate::error::Result;
 use crate::formats::manifest::Change;
 
 /// The most commits in one period of the checkpoint timer that write to the manifest themselves.
@@ -18,7 +23,6 @@ const DELAY_MS: u64 = 10;
 /// The state of the manifest's claim about the journal.
 #[derive(Clone, Copy)]
 pub(super) enum Claim {
-    Due,
     /// The last mark that was appended. The progress frame may have a later one.
     Recorded(Mark),
     Withdrawn,
@@ -68,6 +72,25 @@ impl Pace {
 }
 
 impl SharedJournal {
+    /// Durably claims a new `journal` in a store's manifest. On a full disk, a later checkpoint stores the claim.
+    pub(super) fn claim_files(&self, journal: &Journal) -> Result<()> {
+        let manifest = &self.shared.store.manifest;
+        if !manifest.is_store() {
+            return Ok(());
+        }
+
+        let mark = journal.mark();
+        *self.claim.lock() = Claim::Recorded(mark);
+        manifest.record([Change::Journal(Some(mark))]);
+        manifest.sync_if_space()
+    }
+
+    /// Durably withdraws the claim, before the files are removed.
+    pub(super) fn withdraw_claim(&self) -> Result<()> {
+        *self.claim.lock() = Claim::Withdrawn;
+        self.shared.store.manifest.withdraw(Change::Journal(None))
+    }
+
     /// Records a commit in a store's manifest, or arms the timer that does so.
     pub(super) fn claim_commit(self: &Arc<Self>, timing: Timing) {
         if !self.shared.store.manifest.is_store() {
@@ -103,21 +126,19 @@ impl SharedJournal {
         let Some(journal) = self.created() else { return };
 
         let mut claim = self.claim.lock();
-        if after == After::Checkpoint && matches!(*claim, Claim::Recorded(_)) && journal.used_bytes() == 0 {
-            // An empty journal has nothing to lose.
-            manifest.record([Change::Journal(None)]);
-            *claim = Claim::Due;
+        if after == After::Checkpoint && journal.used_bytes() == 0 {
+            // A truncation may have removed the journalled offsets.
+            manifest.record([Change::Journalled(BTreeMap::new())]);
         }
 
         let mark = journal.mark();
         match *claim {
             Claim::Withdrawn => {}
-            Claim::Due if journal.used_bytes() == 0 => {}
             Claim::Recorded(last) if last == mark => {}
             Claim::Recorded(last) if after == After::Commit && mark.bytes_since(last).is_some() => {
                 manifest.record_progress(mark);
             }
-            Claim::Due | Claim::Recorded(_) => {
+            Claim::Recorded(_) => {
                 manifest.record([Change::Journal(Some(mark))]);
                 *claim = Claim::Recorded(mark);
             }

@@ -6,10 +6,8 @@ use std::sync::Arc;
 use kseg_journal::Journal;
 
 use super::SharedJournal;
-use super::claim::Claim;
 use super::stalled::first_error;
 use crate::error::{Error, Result};
-use crate::formats::manifest::Change;
 
 /// The journal takes at most one part in this many of the free disk space.
 const DISK_PARTS: u64 = 8;
@@ -29,6 +27,8 @@ enum OnDisk {
     Nothing,
     /// Perhaps the files of a failed creation, which have no entries.
     Unfinished,
+    /// Files without entries, whose claim may or may not be durable.
+    Unclaimed,
     /// That of a crashed run, whose records do not fit in their segments.
     Replayed,
     /// That of this run, which the first commit creates.
@@ -97,13 +97,16 @@ impl SharedJournal {
         let journal = Arc::new(created.inspect_err(|error| self.shared.health.note(error))?);
 
         files.on_disk = OnDisk::Live(Arc::clone(&journal));
-        *self.claim.lock() = Claim::Due;
         *self.created.lock() = Arc::downgrade(&journal);
         Ok(journal)
     }
 
-    /// Creates the journal, after removing the files that an earlier attempt could not remove.
+    /// Creates and claims the journal, after removing the files that an earlier attempt has left.
     fn create(&self, files: &mut Files, size_max: u64) -> Result<Journal> {
+        if matches!(files.on_disk, OnDisk::Unclaimed) {
+            self.withdraw_claim()?;
+            files.on_disk = OnDisk::Unfinished;
+        }
         if matches!(files.on_disk, OnDisk::Unfinished) && kseg_journal::exists(&*self.backend, &self.dir)? {
             // The removal of the second file must be durable first, because it would look like damage alone.
             self.backend.names().sync_dir(&self.dir)?;
@@ -114,7 +117,10 @@ impl SharedJournal {
         if created.as_ref().is_err_and(|error| error.kind() != ErrorKind::AlreadyExists) {
             files.on_disk = OnDisk::Unfinished;
         }
-        Ok(created?)
+        let journal = created?;
+
+        self.claim_files(&journal).inspect_err(|_| files.on_disk = OnDisk::Unclaimed)?;
+        Ok(journal)
     }
 
     /// Adds `entry` to the journal of a crashed run, if that is still on disk and takes it, and then calls `deliver`.
@@ -158,8 +164,7 @@ impl SharedJournal {
 
     /// Removes the journal's files, whose entries must be durable elsewhere.
     pub(crate) fn remove_files(&self) -> Result<()> {
-        *self.claim.lock() = Claim::Withdrawn;
-        self.shared.store.manifest.withdraw(Change::Journal(None))?;
+        self.withdraw_claim()?;
         if kseg_journal::exists(&*self.backend, &self.dir)? {
             kseg_journal::remove(&*self.backend, &self.dir)?;
         }

@@ -262,9 +262,9 @@ fn the_manifest_grows_only_for_marks_that_must_survive_a_power_loss() {
     assert!(grows(&|| journal.claim_progress(After::Commit)));
     assert_eq!(claim(), current());
 
-    // An empty journal has nothing to lose.
+    // The next commit to an empty journal must not need a sync of the manifest.
     journal.claim_progress(After::Checkpoint);
-    assert_eq!(claim(), None);
+    assert_eq!(claim(), current());
 }
 
 #[test]

@@ -95,13 +95,19 @@ impl Inner {
 
     /// Claims the records below `end` after a sync. `begun` holds the marks from before that sync.
     pub(crate) fn claim_flushed(&self, end: Offset, begun: &Marks) {
-        self.update_claim(|claimed| {
+        let mut has_grown = false;
+        let manifest = self.update_claim(|claimed| {
             let from = self.base_before(claimed.end);
             if claimed.truncating.is_none() && self.marks().truncations == begun.truncations {
+                has_grown = end > claimed.end;
                 claimed.end = claimed.end.max(end);
             }
             from..ALL_SEGMENTS.end
         });
+
+        if let Some(manifest) = manifest.filter(|_| has_grown) {
+            manifest.catch_up();
+        }
     }
 
     /// Records the current log start offset and durable end.

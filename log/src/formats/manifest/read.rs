@@ -22,8 +22,12 @@ pub(crate) struct Stored {
     pub(crate) is_damaged: bool,
     /// Whether the file could be decoded.
     pub(crate) is_valid: bool,
-    /// Whether a writer has emptied the file on a full disk, except for its losses.
+    /// Whether a writer has given up the claims on a full disk, except for the losses.
     pub(crate) is_cleared: bool,
+    /// Whether the directory has a `kseg-manifest.outdated`.
+    pub(crate) has_outdated_file: bool,
+    /// Whether a store that was not closed has lost the only evidence of whether it had a journal.
+    pub(crate) may_have_had_journal: bool,
     /// The accepted losses that a truncation to the file's first frame keeps.
     pub(super) front_losses: Accepted,
     /// The highest sequence number in the file and the seal.
@@ -58,6 +62,17 @@ impl Stored {
             len: (decoded.len == bytes.len()).then_some(decoded.len as u64),
             ..empty
         })
+    }
+
+    /// Returns the part that still applies once the file is outdated.
+    pub(crate) fn to_outdated(&self) -> Stored {
+        let empty = || Manifest { is_store: self.manifest.is_store, ..Manifest::default() };
+        Stored {
+            manifest: Arc::new(self.manifest.only_losses().unwrap_or_else(empty)),
+            is_cleared: self.is_cleared || self.is_valid,
+            len: None,
+            ..self.clone()
+        }
     }
 }
 

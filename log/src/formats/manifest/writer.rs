@@ -7,11 +7,13 @@
 //!
 //! # A full disk
 //!
-//! If the disk and the store's reserve are both full, a deletion empties the manifest until the next checkpoint. An
-//! open or a change of topics can drop its seal. For `open` and `close`, the last 16 files of the reserve do not count.
+//! If the disk and the store's reserve are both full, a withdrawal renames the file to `kseg-manifest.outdated`. That voids its
+//! claims, but keeps its losses and the durable end of each partition. The next flush or checkpoint that finds space writes a new
+//! file. An open or a change of topics can drop the seal. For `open` and `close`, the last 16 files of the reserve do not count.
 //!
-//! Known losses stay in the file. A checkpoint moves the accepted ones to its first frame, so that keeping them needs no
-//! write. If a copy-on-write file system refuses the write of other ones, the call fails, unless all are below their log start offsets.
+//! If the file lacks a loss, a log was truncated, or the disk refuses the rename, the file is emptied instead, except for the
+//! known losses. A checkpoint moves the accepted ones to its first frame, so that keeping them needs no write. If a copy-on-write
+//! file system refuses the write of other ones, the call fails, unless all are below their log start offsets.
 //!
 //! After a crash in that state, only its indexes reveal the missing first segment of a topic with a retention limit. It
 //! counts as expired if the manifest is complete and the disk has refused even an empty `kseg-topics.changes`.
@@ -27,7 +29,7 @@ use kseg_journal::Mark;
 use super::codec::{self, HEADER_LEN};
 use super::{Accepted, Change, JOURNALLED_MAX, Manifest, Stored};
 use crate::error::{Error, Result};
-use crate::own_files::MANIFEST;
+use crate::own_files::{MANIFEST, OUTDATED_MANIFEST};
 use crate::sync::Mutex;
 
 /// The growth beyond twice the snapshot at which a sync replaces the file with a new snapshot.
@@ -61,6 +63,8 @@ struct State {
     /// The accepted losses that a truncation to the file's first frame keeps.
     front_losses: Accepted,
     file: Option<Arc<dyn RawFile>>,
+    /// Whether `kseg-manifest.outdated` may exist.
+    has_outdated_file: bool,
     is_closed: bool,
 }
 
@@ -75,7 +79,7 @@ impl ManifestWriter {
     ///
     /// Unless the last shutdown `was_clean`, the first sync replaces the file, whose end may be only in the page cache.
     pub(crate) fn new(backend: Arc<dyn Backend>, root: &Path, stored: Stored, was_clean: bool) -> Self {
-        let len = stored.len.filter(|_| was_clean);
+        let len = stored.len.filter(|_| was_clean && !stored.has_outdated_file);
         let state = State {
             manifest: Arc::unwrap_or_clone(stored.manifest),
             sequence: stored.sequence,
@@ -84,6 +88,7 @@ impl ManifestWriter {
             snapshot_len: len.unwrap_or(0),
             front_losses: stored.front_losses,
             file: None,
+            has_outdated_file: stored.has_outdated_file,
             is_closed: false,
         };
         ManifestWriter {
@@ -136,6 +141,14 @@ impl ManifestWriter {
             }
         };
         warn_if_failed(written);
+    }
+
+    /// Replaces a file that lacks changes, so that it has the records of a flush without waiting for a checkpoint.
+    pub(crate) fn catch_up(&self) {
+        let mut state = self.state.lock();
+        if state.len.is_none() && !state.is_closed {
+            warn_if_failed(self.replace(&mut state));
+        }
     }
 
     /// Notes the ends of the records in a durable entry of the journal. The next write stores them.
@@ -200,7 +213,7 @@ impl ManifestWriter {
 
     /// Works like [`sync`](Self::sync) after claims were withdrawn, so that their files may be removed.
     ///
-    /// A deletion must work on a full disk. The file then keeps only the evidence of losses until the next successful sync.
+    /// A deletion must work on a full disk. The file then has no valid claims until it is replaced.
     pub(crate) fn sync_before_removal(&self) -> Result<()> {
         match self.sync() {
             Err(Error::Io(error)) if error.verdict() == Verdict::NoSpace => Ok(self.clear()?),
@@ -285,6 +298,12 @@ impl ManifestWriter {
         state.snapshot_len = bytes.len() as u64;
         state.len = Some(state.snapshot_len);
         state.synced = Some(state.sequence);
+
+        if state.has_outdated_file {
+            // Readers prefer the new file, so the removal need not be durable.
+            self.backend.names().remove(&self.outdated_path())?;
+            state.has_outdated_file = false;
+        }
         Ok(())
     }
 
@@ -303,22 +322,49 @@ impl ManifestWriter {
         Ok(())
     }
 
-    /// Reduces the file in place to the evidence of losses, or else to its header, which needs no space.
+    fn outdated_path(&self) -> PathBuf {
+        self.path.with_file_name(OUTDATED_MANIFEST)
+    }
+
+    /// Durably voids the claims of the file, which needs no space.
     ///
     /// Fails if that would hide a loss that is not below its log start offset.
     fn clear(&self) -> Result<(), IoError> {
         let _syncing = self.syncing.lock();
         let mut state = self.state.lock();
         state.len = None;
+        state.file = None;
 
-        let file = match self.file(&mut state) {
+        let is_current = self.backend.names().stat(&self.path)?.is_some();
+        let path = if is_current { self.path.clone() } else { self.outdated_path() };
+        let file = match self.backend.open(&path, OpenHow::Write) {
             Err(error) if error.verdict() == Verdict::Absent => return Ok(()),
             file => file?,
         };
 
+        let bytes = self.backend.names().read(&path, file.len()?)?.unwrap_or_default();
+        if codec::decode(&bytes).is_some_and(|stored| state.manifest.continues(&stored.manifest)) {
+            match self.mark_outdated(&mut state, &path, &*file) {
+                Err(error) if error.verdict() == Verdict::NoSpace => {}
+                marked => return marked,
+            }
+        }
+
         let len = self.keep_losses(&state, &*file)?;
         file.submit(Op::SetLen { len: len as u64 }).wait().result?;
         sync_file(&*file)
+    }
+
+    /// Durably gives the `file` at `path` the name of an outdated manifest, unless it has that name already.
+    fn mark_outdated(&self, state: &mut State, path: &Path, file: &dyn RawFile) -> Result<(), IoError> {
+        let names = self.backend.names();
+        state.has_outdated_file = true;
+
+        if path == self.path {
+            sync_file(file)?;
+            names.rename(path, &self.outdated_path())?;
+        }
+        names.sync_dir(path.parent().expect("the manifest is in a directory"))
     }
 
     /// Makes the file start with the evidence of losses, and returns the length of that part.
@@ -356,7 +402,10 @@ impl ManifestWriter {
             return Ok(None);
         }
 
-        let stored = self.backend.names().read(&self.path, file.len()?)?.unwrap_or_default();
+        let mut stored = vec![0; file.len()? as usize];
+        let count = file.read_at(&mut stored, 0)?;
+        stored.truncate(count);
+
         let Some((front, len)) = codec::front_losses(&stored) else { return Ok(None) };
         let has_all = losses.accepted.iter().all(|(partition, lost)| front.get(partition) == Some(lost));
         Ok(has_all.then_some((front, len)))
@@ -383,7 +432,8 @@ mod tests {
     const ROOT: &str = "/data";
 
     fn stored(disk: &MemoryBackend) -> Stored {
-        let bytes = disk.names().read(&Path::new(ROOT).join(MANIFEST), u64::MAX).unwrap();
+        let read = |name| disk.names().read(&Path::new(ROOT).join(name), u64::MAX).unwrap();
+        let bytes = read(MANIFEST).or_else(|| read(OUTDATED_MANIFEST));
         Stored::decode(ROOT.as_ref(), bytes.as_deref()).unwrap()
     }
 

@@ -82,10 +82,67 @@ pub(crate) struct Damage {
     /// The journal file, or the data directory for an entry with invalid contents.
     pub(crate) path: PathBuf,
     pub(crate) position: Option<u64>,
-    /// Whether it is the last frame, which an open drops with a warning.
+    /// Whether it is the last frame.
     pub(crate) is_last_frame: bool,
+    /// Whether it is a last frame that a crash may have interrupted. An open drops it with a warning.
+    pub(crate) may_be_torn: bool,
+    /// Whether it may only be unwritten in a copy that was made while the file grew.
+    pub(crate) may_be_unwritten: bool,
     /// Whether it is one completely written frame whose offsets are known.
     pub(crate) is_measured: bool,
+}
+
+impl Damage {
+    /// Returns the damage that `event` reports, as far as the journal itself explains it.
+    fn of(event: &Event<'_>) -> Option<Damage> {
+        let at = |path: &Path, position| Damage {
+            path: path.to_owned(),
+            position: Some(position),
+            ..Damage::default()
+        };
+        match *event {
+            Event::Damage { path, position, ends_early, .. } => {
+                Some(Damage { may_be_unwritten: ends_early, ..at(path, position) })
+            }
+            Event::InvalidLastFrame { path, position, was_complete, .. } => Some(Damage {
+                is_last_frame: true,
+                may_be_torn: !was_complete,
+                may_be_unwritten: !was_complete,
+                ..at(path, position)
+            }),
+            _ => None,
+        }
+    }
+
+    /// Rules out a torn write if the manifest in `root` shows that the frame was committed.
+    fn check_claim(&mut self, backend: &dyn Backend, root: &Path) -> Result<(), IoError> {
+        let Some(position) = self.position.filter(|_| self.may_be_torn) else { return Ok(()) };
+        let mark = match DirSnapshot::load(backend, root) {
+            Ok(snapshot) => snapshot.stored.manifest.journal,
+            Err(Error::Io(error)) => return Err(error),
+            // Every caller loads the snapshot too, and reports this.
+            Err(_) => None,
+        };
+
+        if let Some(mark) = mark {
+            self.may_be_torn = !mark.covers(backend, &self.path, position)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the first frame of the journal in `root` that was committed and is unreadable. Does not decode the entries.
+    pub(crate) fn find_lost_frame(backend: &dyn Backend, root: &Path) -> Result<Option<Damage>, IoError> {
+        let mut found = Vec::new();
+        kseg_journal::replay_with_losses(backend, root, |event| {
+            found.extend(Damage::of(&event));
+            Ok::<_, IoError>(())
+        })?;
+
+        for damage in &mut found {
+            damage.check_claim(backend, root)?;
+        }
+        Ok(found.into_iter().find(|damage| !damage.may_be_torn))
+    }
 }
 
 /// The contents of a journal, without the batches.
@@ -145,6 +202,9 @@ impl Summary {
 
         summary.partitions.retain(|_, coverage| !coverage.is_empty());
         summary.damage.dedup();
+        for damage in &mut summary.damage {
+            damage.check_claim(backend, root)?;
+        }
         Ok(summary)
     }
 
@@ -158,14 +218,6 @@ impl Summary {
                     self.damage.push(Damage { path: root.to_owned(), ..Damage::default() });
                 }
             }
-            Event::Damage { path, position, .. } | Event::InvalidLastFrame { path, position, .. } => {
-                self.damage.push(Damage {
-                    path: path.to_owned(),
-                    position: Some(position),
-                    is_last_frame: matches!(event, Event::InvalidLastFrame { .. }),
-                    is_measured: false,
-                });
-            }
             Event::LostEntry(entry) => {
                 let Some(damage) = self.damage.last_mut() else { return };
                 for (key, offsets) in lost_chunks(entry) {
@@ -173,12 +225,17 @@ impl Summary {
                     damage.is_measured = true;
                 }
             }
-            _ => {}
+            other => self.damage.extend(Damage::of(&other)),
         }
     }
 
     /// Returns whether the journal has damage that makes an open fail.
     pub(crate) fn needs_repair(&self) -> bool {
+        self.damage.iter().any(|damage| !damage.may_be_torn)
+    }
+
+    /// Returns whether the journal has damage outside its last frame, so that a repair saves both files.
+    pub(crate) fn has_inner_damage(&self) -> bool {
         self.damage.iter().any(|damage| !damage.is_last_frame)
     }
 

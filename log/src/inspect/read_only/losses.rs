@@ -27,7 +27,7 @@ use crate::kafka::config::topics_file::Topics;
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::order;
-use crate::own_files::TOPICS;
+use crate::own_files::{MANIFEST, TOPICS};
 
 /// The advice after every loss.
 pub(crate) const REMEDY: &str = "put the file back, or accept the loss with `kseg repair`";
@@ -50,6 +50,8 @@ pub(crate) enum LossKind {
     Segment,
     SegmentEnd,
     Journal,
+    /// The manifest of a store that was not closed and has no journal. Only it could show that no journal is missing.
+    Manifest,
     /// The folder has this id in place of its topic's, so the journal seems to have no records for it.
     TopicId(Uuid),
     /// The folder is back, and its pending file is still in the data directory.
@@ -74,6 +76,11 @@ impl Loss {
             LossKind::TopicId(found) => format!("the id {found} is not that of the topic"),
             LossKind::Journal => {
                 "the journal is missing, damaged or an older copy, so acknowledged records may be lost"
+                    .to_owned()
+            }
+            LossKind::Manifest => {
+                "the manifest of a crashed store is missing, damaged or an older copy, and there is no journal, so \
+                 acknowledged records may be lost"
                     .to_owned()
             }
             LossKind::Topic(name) => {
@@ -106,24 +113,19 @@ impl fmt::Display for Loss {
 pub(crate) fn of_journal(backend: &dyn Backend, root: &Path, manifest: &Manifest) -> Result<Option<Loss>> {
     let Some(mark) = manifest.journal else { return Ok(None) };
     let lost = mark.find_lost_file(backend, root)?;
-    if lost.is_some() && !kseg_journal::exists(backend, root)? && was_replayed(backend, root, manifest) {
-        return Ok(None);
-    }
     Ok(lost.map(|name| Loss { path: root.join(name), offsets: Range::default(), kind: LossKind::Journal }))
 }
 
-/// Returns whether a log was closed with more records than the manifest knows. `kseg repair` of an earlier release does
-/// that after its replay, and keeps the seal.
-fn was_replayed(backend: &dyn Backend, root: &Path, manifest: &Manifest) -> bool {
-    manifest.partitions.iter().any(|(partition, claim)| {
-        let Ok(Some(layout)) = list(backend, &root.join(partition.to_string()), None) else { return false };
-        let Some(active) = layout.segments.last() else { return false };
-        layout.last_snapshot > Some(claim.offsets.end.max(active.base))
-    })
+/// Returns the possible loss of the journal of a store that was not closed and has lost its manifest.
+pub(crate) fn of_unclaimed_journal(backend: &dyn Backend, root: &Path) -> Result<Option<Loss>> {
+    if kseg_journal::exists(backend, root)? {
+        return Ok(None);
+    }
+    Ok(Some(Loss { path: root.join(MANIFEST), offsets: Range::default(), kind: LossKind::Manifest }))
 }
 
 /// Returns the layout of a folder, or `None` if it is missing. A `final_claim` excludes the files of an earlier copy.
-fn list(
+pub(super) fn list(
     backend: &dyn Backend,
     folder: &Path,
     final_claim: Option<&PartitionClaim>,
@@ -478,6 +480,11 @@ impl DirSnapshot {
 
     /// Returns the loss of the journal, which can affect any partition.
     pub fn journal_loss(&self, backend: &dyn Backend) -> Result<Option<Loss>> {
+        // A running store writes its manifest again.
+        if self.stored.may_have_had_journal && !backend.names().is_locked(&self.root().join(".lock")) {
+            return self.journal_loss_without_manifest(backend);
+        }
+
         let is_unchanged = |_: &Loss, before: &DirSnapshot, after: &DirSnapshot| {
             let marks = before.stored.manifest.journal.zip(after.stored.manifest.journal);
             marks.is_some_and(|(before, after)| after.bytes_since(before).is_some())
@@ -487,6 +494,11 @@ impl DirSnapshot {
         };
 
         Ok(self.confirmed(backend, is_unchanged, find)?.pop())
+    }
+
+    /// Returns the loss of a journal that only a lost manifest may have claimed. The store must have no writer.
+    pub(crate) fn journal_loss_without_manifest(&self, backend: &dyn Backend) -> Result<Option<Loss>> {
+        if self.stored.may_have_had_journal { of_unclaimed_journal(backend, self.root()) } else { Ok(None) }
     }
 
     /// Returns the lost or changed entries of topics.

@@ -159,7 +159,12 @@ impl DirSnapshot {
         let has_manifest = self.stored.is_valid && !self.stored.is_damaged;
         let has_seal_file = self.files.changes.get()?.is_some_and(|file| file.is_empty() || has_manifest);
         let was_full = self.stored.is_cleared || has_seal_file;
-        let claims = self.infer_claims(|partition| {
+        let recorded = if was_full && !self.stored.is_damaged {
+            self.offsets_before_full_disk()?
+        } else {
+            BTreeMap::new()
+        };
+        let claims = self.infer_claims(&recorded, |partition| {
             list_bases(backend, &self.root().join(partition.to_string()), self.is_closed(), was_full)
         })?;
         let manifest = Arc::make_mut(&mut self.stored.manifest);

@@ -143,6 +143,10 @@ impl Inner {
                 self.fence_on(active.flush(false).map_err(|e| self.wrap(e)))?;
                 // The file may lag behind a sealed segment only while that is marked as unsynced.
                 self.write_new_epochs()?;
+                // A power loss must not leave the second segment without the first, which would look lost.
+                if segments.as_slice().len() == 1 {
+                    self.sync_dir_changes()?;
+                }
             } else {
                 self.note_unsynced_roll(&active)?;
             }

@@ -315,7 +315,7 @@ fn truncate_corrupt_skips_a_destroyed_frame() {
 }
 
 #[test]
-fn an_open_reports_and_saves_a_damaged_last_frame() {
+fn an_open_that_accepts_a_damaged_last_frame_reports_and_saves_it() {
     with_fixed_schedule(|| {
         assert_eq!(Killed::after(&[Journalled; 3]).open().unwrap().0.recovery().to_string(), "");
 
@@ -324,7 +324,9 @@ fn an_open_reports_and_saves_a_damaged_last_frame() {
             killed.edit(JOURNAL, |bytes| bytes[3 * FRAME + byte] ^= 1);
             let damaged = killed.read(JOURNAL);
 
-            let (store, partition) = killed.open().unwrap();
+            killed.open().unwrap_err();
+            let accepting = builder(killed.disk.clone()).truncate_corrupt(true);
+            let (store, partition) = killed.open_with(accepting).unwrap();
             let [frame, offsets] = &store.recovery().warnings[..] else { panic!("{}", store.recovery()) };
             assert_eq!(offsets, "t-0: the records at offsets 2 to 2 are lost");
             assert_eq!(killed.missing(&partition), [2]);
@@ -341,7 +343,9 @@ fn an_open_reuses_no_offset_of_a_last_frame_that_it_cannot_decode() {
         let killed = Killed::after(&[Journalled; 3]);
         killed.edit(JOURNAL, |bytes| bytes[3 * FRAME + 40..][..80].fill(0xff));
 
-        let (store, partition) = killed.open().unwrap();
+        killed.open().unwrap_err();
+        let (store, partition) =
+            killed.open_with(builder(killed.disk.clone()).truncate_corrupt(true)).unwrap();
         assert!(store.recovery().to_string().contains("offsets 2 to 2 are lost"), "{}", store.recovery());
         assert_eq!(killed.missing(&partition), [2]);
     });

@@ -287,7 +287,9 @@ fn unclaimed_jobs(journal_size: u64) -> Arc<PowerLoss> {
     append(&first(&store, "jobs"), 3);
 
     let disk = Arc::new(disk.after(Loss::Everything));
-    disk.names().remove("/data/kseg-manifest".as_ref()).unwrap();
+    for name in ["/data/kseg-manifest", "/data/kseg-topics.changes"] {
+        disk.names().remove(name.as_ref()).unwrap();
+    }
     disk
 }
 

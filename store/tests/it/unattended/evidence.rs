@@ -83,7 +83,7 @@ fn a_disk_that_refuses_overwrites_erases_no_accepted_loss() {
 }
 
 #[test]
-fn a_call_fails_before_it_erases_a_loss_since_the_last_checkpoint() {
+fn a_full_disk_erases_no_loss_since_the_last_checkpoint() {
     with_fixed_schedule(|| {
         let disk = closed_store(rolling(), |_| {});
         let lost = remove_segment(&disk, 1);
@@ -91,10 +91,12 @@ fn a_call_fails_before_it_erases_a_loss_since_the_last_checkpoint() {
         let disk = killed(&disk);
         disk.names().remove("/data/kseg-topics.changes".as_ref()).unwrap();
 
-        let refused = builder(without_space_for_the_manifest(&disk)).open(ROOT).unwrap_err();
+        let without_renames = without_space_for_the_manifest(&disk);
+        without_renames.inject(Fault::on(Call::Rename).always().error(Fault::ENOSPC));
+        assert_eq!(builder(without_renames).open(ROOT).unwrap_err().kind(), ErrorKind::DiskFull);
 
-        assert_eq!(refused.kind(), ErrorKind::DiskFull);
-        assert_eq!(lost_offsets(&open(&disk)), Vec::from_iter(lost));
+        let _store = builder(without_space_for_the_manifest(&disk)).open(ROOT).unwrap();
+        assert_eq!(lost_offsets(&open(&killed(&disk))), Vec::from_iter(lost));
     });
 }
 
@@ -546,10 +548,11 @@ fn with_unclaimed_jobs(config: TopicConfig, more: impl FnOnce(&Store)) -> Arc<Po
 }
 
 #[test]
-fn a_lost_unclaimed_segment_is_reported_after_any_interrupted_open() {
+fn a_lost_unclaimed_segment_is_refused_and_then_reported_by_any_repair() {
     with_fixed_schedule(|| {
         let disk = with_unclaimed_jobs(rolling(), |_| {});
         let lost = remove_segment(&disk, 0);
+        assert_eq!(open(&killed(&disk)).topic("jobs").unwrap_err().kind(), ErrorKind::Corrupt);
 
         let states = Arc::new(Mutex::new(vec![killed(&disk)]));
         let watched = Watched::new(disk.clone(), {
@@ -562,12 +565,12 @@ fn a_lost_unclaimed_segment_is_reported_after_any_interrupted_open() {
                 }
             }
         });
-        builder(Arc::new(watched)).open(ROOT).unwrap().close().unwrap();
+        builder(Arc::new(watched)).self_repair(true).open(ROOT).unwrap().close().unwrap();
 
         let states = std::mem::take(&mut *states.lock().unwrap());
         assert!(states.len() > 3, "the open must remove the indexes of the lost segment");
         for (index, disk) in states.iter().enumerate() {
-            let store = open(disk);
+            let store = open_repairing(disk);
             assert_eq!(lost_offsets(&store), Vec::from_iter(lost.clone()), "state {index}");
             assert_eq!(offsets(&first(&store, "jobs")), all_but(lost.clone()), "state {index}");
         }

@@ -27,7 +27,11 @@ pub(crate) struct PendingFile {
 
 impl PendingFile {
     pub(crate) fn read(backend: &dyn Backend, folder: &Path) -> Result<Option<PendingFile>, IoError> {
-        let path = folder.join(PENDING_FILE);
+        PendingFile::read_at(backend, folder.join(PENDING_FILE))
+    }
+
+    /// Reads the file at `path`, which may be in the data directory.
+    pub(crate) fn read_at(backend: &dyn Backend, path: PathBuf) -> Result<Option<PendingFile>, IoError> {
         let Some(bytes) = backend.names().read(&path, PENDING_SIZE_MAX)? else { return Ok(None) };
         let mut pending = PendingFile { path, ..PendingFile::default() };
 

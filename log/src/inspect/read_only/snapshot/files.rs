@@ -18,7 +18,7 @@ use crate::kafka::config::topic_changes::ChangeLog;
 use crate::kafka::config::topics_file::Topics;
 use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::order;
-use crate::own_files::{MANIFEST, TOPIC_CHANGES, TOPICS};
+use crate::own_files::{MANIFEST, OUTDATED_MANIFEST, TOPIC_CHANGES, TOPICS};
 use crate::sync::env::OnceLock;
 
 /// The size limit for a manifest. It has room for ten million segments.
@@ -33,6 +33,8 @@ pub(super) struct Files {
     pub(super) marker: File<()>,
     pub(super) changes: File<()>,
     pub(super) manifest: File<Stored>,
+    /// Read only while `manifest` is missing.
+    pub(super) outdated_manifest: File<Stored>,
     /// Parsed together with `changes`.
     pub(super) topics: File<(Topics, ChangeLog)>,
     pub(super) checkpoints: [File<Offsets>; CHECKPOINTS.len()],
@@ -153,7 +155,31 @@ impl Files {
             order::sort_by(&mut entries, |a, b| a.name.cmp(&b.name));
             Ok(Some(entries))
         })?;
+
+        // A writer creates each of these two files before it removes the other.
+        let is_listed = self.has(OUTDATED_MANIFEST) || self.has(MANIFEST);
+        if is_listed && !self.manifest.stamp.exists() {
+            has_changed |=
+                self.outdated_manifest.read(backend, root.join(OUTDATED_MANIFEST), MANIFEST_MAX)?;
+            has_changed |= self.manifest.read(backend, root.join(MANIFEST), MANIFEST_MAX)?;
+        } else if self.outdated_manifest.stamp.exists() {
+            self.outdated_manifest = File::default();
+            has_changed = true;
+        }
         Ok(has_changed)
+    }
+
+    /// Returns the manifest as it is stored.
+    pub(super) fn manifest(&self) -> Result<&Stored> {
+        self.manifest.parse(|bytes| Stored::decode(&self.root, bytes))
+    }
+
+    /// Returns the outdated manifest as it is stored, if there is no other one.
+    pub(super) fn outdated_manifest(&self) -> Result<Option<&Stored>> {
+        if self.manifest.get()?.is_some() || self.outdated_manifest.get()?.is_none() {
+            return Ok(None);
+        }
+        self.outdated_manifest.parse(|bytes| Stored::decode(&self.root, bytes)).map(Some)
     }
 
     pub(super) fn entries(&self) -> Result<&[Entry], IoError> {

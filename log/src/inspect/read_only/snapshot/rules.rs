@@ -16,20 +16,31 @@ use kseg_segment::{FileKind, Suffix, parse_file_name};
 use super::files::Files;
 use super::{Bases, DirSnapshot, DirState, Folder, FolderState};
 use crate::error::{Error, Result};
-use crate::formats::manifest::{Manifest, PartitionClaim, Stored};
+use crate::formats::manifest::{Manifest, PartitionClaim, TopicClaim};
 use crate::kafka::config::hidden_encodings::is_altered;
 use crate::kafka::config::topic_changes::ChangeLog;
 use crate::kafka::config::topics_file::{Topic, Topics};
 use crate::kafka::config::{is_broker_dir, seal};
 use crate::kafka::topic_name::{DirKind, check_topic_name, parse_dir_name};
 use crate::order;
-use crate::own_files::{STORE_ID, TOPIC_CHANGES, deletion_marker, removal_marker};
+use crate::own_files::{
+    OUTDATED_MANIFEST, STORE_ID, TOPIC_CHANGES, TOPICS, UNFINISHED_COPY, deletion_marker, removal_marker,
+};
 
 /// Decides the state of a directory, and which claims of its manifest still apply.
 pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {
+    if files.has(UNFINISHED_COPY) && !files.has(TOPICS) {
+        let what = format!("{}: this backup or restore is unfinished; run it again", files.root.display());
+        return Err(Error::InvalidArgument { what });
+    }
+
     let (marker, changes) = (files.marker.get()?, files.changes.get()?.unwrap_or_default());
     let seal = seal::parse(marker, changes);
-    let mut stored = files.manifest.parse(|bytes| Stored::decode(&files.root, bytes))?.clone();
+    let mut stored = match files.outdated_manifest()? {
+        Some(outdated) => outdated.to_outdated(),
+        None => files.manifest()?.clone(),
+    };
+    stored.has_outdated_file = files.has(OUTDATED_MANIFEST);
 
     let is_current = stored.is_valid && Some(stored.sequence) >= seal;
     let is_final = marker.is_some() && Some(stored.sequence) == seal;
@@ -49,6 +60,9 @@ pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {
         let keeps_losses = is_store && is_current && !manifest.unresolved.is_empty();
         manifest.drop_claims(if keeps_losses { valid_topics(&files)? } else { &NO_TOPICS });
         manifest.is_store = is_store;
+        if !is_store || !is_current {
+            manifest.drop_journal();
+        }
         if stored.is_damaged || stored.is_cleared {
             manifest.restart_deletions();
         }
@@ -57,6 +71,10 @@ pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {
 
     let identities = ChangeLog::parse_identity(changes).zip(files.listing.stamp.identity());
     let is_copy = is_store && identities.is_some_and(|(original, own)| original != own);
+    // The manifest of a copy can be older than its seal.
+    let is_lost = stored.is_damaged && !(is_copy && stored.is_valid);
+    stored.may_have_had_journal = is_store && is_lost && marker.is_none();
+
     let state = match marker {
         None if is_copy => DirState::CopyOfOpen,
         None => DirState::Open,
@@ -76,16 +94,20 @@ pub(super) fn valid_topics(files: &Files) -> Result<&Topics> {
     }
 }
 
-/// Returns whether `kseg-topics.changes` has a damaged seal, or is lost with the seal and with changes of topics.
-///
-/// Another writer would have moved those changes to `kseg-topics.json` before removing the file.
+/// Returns whether a store that was not closed has lost its seal to damage, and not to another writer.
 fn has_lost_seal(files: &Files, manifest: &Manifest) -> Result<bool> {
+    // Only a clean shutdown removes the seal of a store, and it withdraws the claim to the journal first.
+    if manifest.journal.is_some() && files.marker.get()?.is_none() {
+        return Ok(true);
+    }
+
     // Only a writer that maintains the manifest notes its identity, so the damaged line before it was a seal.
     let has_identity = ChangeLog::parse_identity(files.changes.get()?.unwrap_or_default()).is_some();
     if has_identity && files.marker.get()?.is_none() && matches!(files.topics(), Err(Error::Topics { .. })) {
         return Ok(true);
     }
 
+    // Another writer would have moved the changes of topics to `kseg-topics.json` before removing their file.
     let (Some(outdated), None) = (manifest.outdated_topics, files.marker.get()?) else { return Ok(false) };
     match files.topics() {
         Err(Error::Topics { .. }) => Ok(false),
@@ -175,8 +197,27 @@ impl DirSnapshot {
             return self.claim(partition);
         }
 
-        let recorded = self.files.manifest.parse(|bytes| Stored::decode(self.root(), bytes)).ok()?;
-        recorded.manifest.partitions.get(partition)
+        self.files.manifest().ok()?.manifest.partitions.get(partition)
+    }
+
+    /// Returns the offsets that each partition had when a full disk took the claims or the seal of a crashed store.
+    ///
+    /// Like Kafka's checkpoints, they show which records were durable, but not which ones were deleted since.
+    pub(super) fn offsets_before_full_disk(&self) -> Result<BTreeMap<TopicPartition, Range<Offset>>> {
+        let mut offsets = BTreeMap::new();
+        if self.is_closed() {
+            return Ok(offsets);
+        }
+
+        let recorded = &self.files.outdated_manifest()?.unwrap_or(self.files.manifest()?).manifest;
+        let topics = valid_topics(&self.files)?;
+        for (partition, claim) in &recorded.partitions {
+            let id = topics.0.get(&partition.topic).map(|topic| topic.id);
+            if id.is_some() && id == recorded.topics.get(&partition.topic).map(TopicClaim::id) {
+                offsets.insert(partition.clone(), claim.offsets.clone());
+            }
+        }
+        Ok(offsets)
     }
 
     /// Returns whether a partition's folder remains from an earlier copy, because the store has since deleted its topic.
@@ -223,9 +264,10 @@ impl DirSnapshot {
 
     /// Returns a claim for each partition that is known to have had records, and has not been deleted.
     ///
-    /// `bases` lists a partition's folder.
+    /// `recorded` are offsets that may be newer than the checkpoints. `bases` lists a partition's folder.
     pub(super) fn infer_claims(
         &self,
+        recorded: &BTreeMap<TopicPartition, Range<Offset>>,
         bases: impl Fn(&TopicPartition) -> Result<Bases>,
     ) -> Result<Vec<(TopicPartition, PartitionClaim)>> {
         let mut claims = Vec::new();
@@ -241,6 +283,10 @@ impl DirSnapshot {
         }
         points
             .extend(valid(RECOVERY_POINTS)?.into_iter().flatten().map(|(key, &point)| (key.clone(), point)));
+        for (partition, offsets) in recorded {
+            let point = points.entry(partition.clone()).or_default();
+            *point = offsets.end.max(*point);
+        }
 
         for (partition, point) in points {
             let topic = valid_topics(&self.files)?.0.get(&partition.topic);
@@ -261,6 +307,9 @@ impl DirSnapshot {
 
             let mut start =
                 valid(LOG_STARTS)?.and_then(|starts| starts.get(&partition).copied()).unwrap_or_default();
+            if let Some(offsets) = recorded.get(&partition) {
+                start = start.max(offsets.start);
+            }
             // The checkpoint has no log start that is the base offset of a segment.
             if expires {
                 start = start.max(bases.first);
