@@ -32,6 +32,8 @@ pub(crate) struct Damage {
     pub(crate) is_live: bool,
     /// Whether the file is the last segment with records, whose end each open checks.
     pub(crate) is_at_end: bool,
+    /// Whether no open may succeed until the loss is accepted, even after a power loss.
+    pub(crate) must_be_refused: bool,
     is_base_offset: bool,
     /// The contents of the file before the damage.
     original: Bytes,
@@ -95,6 +97,7 @@ impl Damage {
             truncated_at: 0,
             is_live: true,
             is_at_end: true,
+            must_be_refused: false,
             is_base_offset: false,
             original: Vec::new().into(),
         }
@@ -154,6 +157,9 @@ impl Run {
         if candidates.is_empty() {
             return;
         }
+        if target == Journal && !is_live && rng.one_in(3) {
+            return self.remove_journal(rng, &all);
+        }
         if target == Journal && !rng.one_in(4) {
             // The other file seldom has frames.
             candidates = Vec::from_iter(candidates.into_iter().max_by_key(|(_, len)| *len));
@@ -199,6 +205,7 @@ impl Run {
             truncated_at: 0,
             is_live,
             is_at_end: later.iter().all(|(_, len)| *len == 0),
+            must_be_refused: false,
             is_base_offset,
             original: Bytes::from(bytes.clone()),
         });
@@ -207,6 +214,62 @@ impl Run {
         if let Err(error) = apply(&*disk, &path, &bytes, harm) {
             self.note(format_args!("  the damage may be incomplete: {error}"));
         }
+    }
+
+    /// Removes both files of a crashed store's journal, and perhaps its manifest or its seal. `all` are the store's files.
+    fn remove_journal(&self, rng: &mut Rng, all: &[(PathBuf, u64)]) {
+        let disk = self.disk();
+        let witness = rng.pick(&[None, None, Some("kseg-manifest"), Some("kseg-topics.changes")]);
+        // A full disk can void the claim to the journal.
+        let is_claimed = !self.host.get().circumstances.has_met_full_disk;
+        let names = ["kseg-journal.0", "kseg-journal.1"].into_iter().chain(witness.filter(|_| is_claimed));
+
+        self.reach(RarePath::Damage);
+        self.reach(RarePath::LostJournal);
+        for path in names.map(|name| Path::new(ROOT).join(name)) {
+            let Ok(Some(bytes)) = disk.names().read(&path, u64::MAX) else { continue };
+            let target = Target::of(&path);
+            let extents = match target {
+                Target::Journal => self.journal_extents(all, &bytes, Harm::Remove, false),
+                _ => Vec::new(),
+            };
+            self.note(format_args!("DAMAGE Remove in {}: {extents:?}", path.display()));
+
+            let is_removed = apply(&*disk, &path, &bytes, Harm::Remove).is_ok();
+            let is_needed = extents.iter().any(|extent| self.is_only_journalled(all, extent));
+            let oracle = &mut *self.oracle.get();
+            let until = oracle.tick();
+            // Only the manifest has the offsets that a repair reports.
+            oracle.may_lack_claims |= path.ends_with("kseg-manifest");
+            oracle.damage.push(Damage {
+                path,
+                target,
+                harm: Harm::Remove,
+                extents,
+                until,
+                truncated_at: 0,
+                is_live: false,
+                is_at_end: true,
+                must_be_refused: is_claimed && is_removed && is_needed,
+                is_base_offset: false,
+                original: bytes.into(),
+            });
+        }
+    }
+
+    /// Returns whether `extent` has durable records that its segments lack.
+    fn is_only_journalled(&self, all: &[(PathBuf, u64)], extent: &Extent) -> bool {
+        let (name, index) = extent.folder.rsplit_once('-').unwrap();
+        let Some(topic) = self.config.topics.iter().find(|topic| topic.name == name) else { return false };
+        let durable = self.oracle.get().durable_end(topic.name, index.parse().unwrap());
+
+        let segments = all.iter().filter(|(path, _)| folder_of(path) == extent.folder);
+        let last = segments.filter_map(|(path, _)| Some((base_of(path)?, path))).max();
+        let stored = last.map_or(0, |(base, path)| {
+            let bytes = self.disk().names().read(path, u64::MAX).ok().flatten().unwrap_or_default();
+            batches(&bytes).last().map_or(base, |batch| batch.offsets.end)
+        });
+        stored.max(extent.offsets.start) < durable.min(extent.offsets.end)
     }
 
     /// Returns the contents of the frames that `harm` destroys. `all` are the store's files.

@@ -117,6 +117,8 @@ impl Driver {
         let truncates = run.config.operator == Operator::Truncates;
         let repairs_itself = run.config.operator == Operator::Absent;
         run.oracle.get().repairs_itself = repairs_itself;
+        run.oracle.get().truncates = truncates;
+        run.oracle.get().may_accept_losses |= repairs_itself || truncates;
         run.note(format_args!("open with a journal of {journal_size} bytes"));
 
         let options = Store::builder()
@@ -141,6 +143,7 @@ impl Driver {
         }
         let store = opened.inspect_err(|error| run.check_reserve("open", error))?;
         run.judge(|oracle| oracle.note_position_losses(&store.recovery().position_losses));
+        run.judge(|oracle| oracle.check_may_open());
         self.refusals = 0;
         self.check_warnings(&store, was_closed);
         self.restore_settings(&store)?;
@@ -233,6 +236,7 @@ impl Driver {
         while !self.run.has_failed() {
             self.run.note("repair");
             self.run.reach(RarePath::Repair);
+            self.run.oracle.get().may_accept_losses = true;
             self.is_closed = false;
             let damaged_files = self.run.oracle.get().damage.len();
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use kseg_io_backends::Call;
 use kseg_log::verify::{Problem, Severity};
 
-use crate::damage::{Damage, Harm, Target};
+use crate::damage::{Damage, Harm};
 use crate::host::Writer;
 
 const MANIFEST: &str = "kseg-manifest";
@@ -19,7 +19,6 @@ pub(crate) enum Symptom {
     UndamagedRecordsReportedLost,
     /// `verify` raises this alarm about a closed store.
     Finding(Problem, Severity),
-    LogEndsEarly,
     /// A plain copy is refused as corrupt. It counts only if compaction has replaced segments while the copy was made.
     CopyRefused,
     PositionMovedBackUnreported,
@@ -31,7 +30,6 @@ pub(crate) enum Symptom {
 pub(crate) enum Expected {
     ExpiryReportedAsLoss,
     UnknownLogStart,
-    DamageTakenForTornWrite,
     CopyAcrossMerge,
     LostPositionReport,
     ChangedIdTakenForNewTopic,
@@ -40,7 +38,7 @@ pub(crate) enum Expected {
 /// The events that can cause a known failure, since the store was last healthy.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Circumstances {
-    has_met_full_disk: bool,
+    pub(crate) has_met_full_disk: bool,
     has_emptied_manifest: bool,
     has_deleted_segment: bool,
     has_lost_power_in_recovery: bool,
@@ -49,7 +47,7 @@ pub(crate) struct Circumstances {
 impl Circumstances {
     pub(crate) fn note_call(&mut self, call: Call, path: &Path, writer: Writer) {
         self.has_met_full_disk |= writer.has_met_full_disk;
-        self.has_emptied_manifest |= call == Call::SetLen && path.ends_with(MANIFEST);
+        self.has_emptied_manifest |= matches!(call, Call::SetLen | Call::Rename) && path.ends_with(MANIFEST);
         self.has_deleted_segment |= matches!(call, Call::Rename | Call::Remove)
             && path.extension().is_some_and(|ending| ending == "log");
         self.has_lost_power_in_recovery |= writer.loses_power && writer.is_recovering;
@@ -58,7 +56,6 @@ impl Circumstances {
     /// Returns the known failure that these events and the unrepaired `damage` cause, if it has this `symptom`.
     pub(crate) fn explain(&self, symptom: Symptom, damage: &[Damage]) -> Option<Expected> {
         let is_flip = |one: &Damage| matches!(one.harm, Harm::FlipBit { .. });
-        let is_flip_in_segment = |one: &Damage| is_flip(one) && one.target == Target::Segment;
 
         let has_expired_on_full_disk = self.has_deleted_segment && self.has_met_full_disk;
 
@@ -72,10 +69,6 @@ impl Circumstances {
                 (Expected::UnknownLogStart, self.has_emptied_manifest && has_expired_on_full_disk)
             }
             Symptom::Finding(..) => return None,
-            Symptom::LogEndsEarly => (
-                Expected::DamageTakenForTornWrite,
-                self.has_emptied_manifest && damage.iter().any(is_flip_in_segment),
-            ),
             Symptom::CopyRefused => (Expected::CopyAcrossMerge, damage.is_empty()),
             Symptom::PositionMovedBackUnreported => {
                 (Expected::LostPositionReport, self.has_lost_power_in_recovery && !damage.is_empty())
@@ -134,9 +127,6 @@ mod tests {
             (GAP, without_expiry, vec![], None),
             (UndamagedRecordsReportedLost, without_expiry, vec![flip("/data/kseg-manifest", 0)], None),
             (Finding(Problem::OffsetGap, Severity::Error), emptied, vec![], None),
-            (LogEndsEarly, emptied, vec![flip(SEGMENT, 30)], Some(DamageTakenForTornWrite)),
-            (LogEndsEarly, full, vec![flip(SEGMENT, 30)], None),
-            (LogEndsEarly, emptied, vec![], None),
             (CopyRefused, calm, vec![], Some(CopyAcrossMerge)),
             (PositionMovedBackUnreported, interrupted, vec![flip(SEGMENT, 30)], Some(LostPositionReport)),
             (PositionMovedBackUnreported, full, vec![flip(SEGMENT, 30)], None),

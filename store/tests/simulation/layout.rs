@@ -17,6 +17,12 @@ pub(crate) struct Batch {
     pub(crate) offsets: Range<u64>,
 }
 
+impl Batch {
+    pub(crate) fn has_records(&self) -> bool {
+        self.bytes.end - self.bytes.start > BATCH_HEADER
+    }
+}
+
 #[derive(Clone)]
 pub(crate) struct Frame {
     /// The header and the payload.

@@ -9,7 +9,7 @@ use kseg_store::{Error, ErrorKind, Store};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::coverage::RarePath;
-use crate::damage::{Damage, Harm};
+use crate::damage::{Damage, Harm, Target};
 use crate::expected::{Expected, Symptom};
 use crate::host::Host;
 use crate::oracle::{Oracle, Tick};
@@ -258,10 +258,12 @@ impl Run {
     }
 }
 
-/// Returns whether the running process has had a file shortened under its appender, or has lost a file of a swap.
+/// Returns whether the running process has had a file shortened under its appender, or has lost a file that it writes.
 fn needs_recovery(damage: &Damage) -> bool {
-    let is_in_swap = damage.path.extension().is_some_and(|ending| ending == "swap" || ending == "cleaned");
+    let has_ending = |ending| damage.path.extension().is_some_and(|found| found == ending);
+    let is_written =
+        damage.target == Target::Journal || ["log", "swap", "cleaned"].into_iter().any(has_ending);
     let is_fatal =
-        matches!(damage.harm, Harm::Truncate { .. }) || (damage.harm == Harm::Remove && is_in_swap);
+        matches!(damage.harm, Harm::Truncate { .. }) || (damage.harm == Harm::Remove && is_written);
     is_fatal && damage.until == Tick::MAX
 }

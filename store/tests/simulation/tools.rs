@@ -7,13 +7,17 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use kseg_io_backends::env::{self, JoinHandle, simulation};
-use kseg_io_backends::{Backend, IoError, Kind, Loss};
+use kseg_io_backends::{Backend, IoError, Kind, Loss, PowerLoss};
+use kseg_log::repair::StepKind;
+use kseg_log::repair::unattended::repair_store;
 use kseg_log::verify::{Finding, Problem, Severity, Verifier};
 use kseg_store::{Error, ErrorKind, ReadOnlyStore, Record, Store, StoreBuilder};
 
 use crate::coverage::RarePath;
 use crate::expected::Symptom;
-use crate::oracle::{Demand, PartitionView, Tick};
+use crate::host::files;
+use crate::layout::{Batch, batches};
+use crate::oracle::{Demand, PartitionView, StoreView, Tick};
 use crate::plan::{Choose, DAY, Tool};
 use crate::reads::view_store;
 use crate::run::{Checked, ROOT, Rule, Run, Violation, require};
@@ -291,17 +295,22 @@ impl Run {
 
     /// Opens a copy on another disk, compares it with the model, and appends to it.
     fn check_copy(&self, path: &str, loss: Loss, since: Tick, demand: Demand) -> Checked {
-        let disk = Arc::new(self.disk().after(loss));
-        let opened = simulation::process(simulation::DESCRIPTOR_LIMIT, || {
-            let store = builder(disk).open(path)?;
-            let (view, errors) = view_store(&store, &self.config);
-            errors.into_iter().try_for_each(|(_, error)| Err(error))?;
-
-            for topic in view.topics.iter().filter(|topic| !topic.plan.has_cap) {
-                store.topic(topic.plan.name)?.append(Record::new("value").key("key"))?.wait()?;
+        let mut opened = self.open_copy(Arc::new(self.disk().after(loss)), path);
+        if demand == Demand::Nothing {
+            match &opened {
+                Ok(view) => self.oracle.get().check_lacks_only_newest(view)?,
+                Err(error) if error.kind() == ErrorKind::Corrupt => {
+                    let disk = Arc::new(self.disk().after(loss));
+                    let lacks_more =
+                        simulation::process(simulation::DESCRIPTOR_LIMIT, || repair_copy(&disk, path));
+                    if lacks_more.is_ok_and(|lacks_more| lacks_more) {
+                        self.reach(RarePath::RepairedCopy);
+                        opened = self.open_copy(disk, path);
+                    }
+                }
+                Err(_) => {}
             }
-            store.close().map(|()| view)
-        });
+        }
 
         match opened {
             Ok(view) => self.oracle.get().check_copy(&view, since, demand),
@@ -312,6 +321,19 @@ impl Run {
                 Rule::Opens.broken(error).map_err(|found| found.showing(symptom))
             }
         }
+    }
+
+    fn open_copy(&self, disk: Arc<PowerLoss>, path: &str) -> Result<StoreView, Error> {
+        simulation::process(simulation::DESCRIPTOR_LIMIT, || {
+            let store = builder(disk).open(path)?;
+            let (view, errors) = view_store(&store, &self.config);
+            errors.into_iter().try_for_each(|(_, error)| Err(error))?;
+
+            for topic in view.topics.iter().filter(|topic| !topic.plan.has_cap) {
+                store.topic(topic.plan.name)?.append(Record::new("value").key("key"))?.wait()?;
+            }
+            store.close().map(|()| view)
+        })
     }
 
     fn copy_running_store(&self, backend: &dyn Backend, tool: Tool, rng: &mut Rng) -> Result<(), Complaint> {
@@ -374,6 +396,32 @@ pub(crate) fn verify(backend: &dyn Backend) -> Checked {
         require!(NoFalseAlarm => Some(Symptom::Finding(problem, severity)), !is_alarm, "{severity:?} {problem:?} in {}: {message}", path.display());
     }
     Ok(())
+}
+
+/// Repairs a copy, and returns whether it had lost a folder, the journal, or records that others follow.
+fn repair_copy(disk: &Arc<PowerLoss>, path: &str) -> Result<bool, kseg_log::Error> {
+    let before = files(&**disk, Path::new(path))?;
+    let steps = repair_store(disk.clone(), Path::new(path), false)?;
+    let after = files(&**disk, Path::new(path))?;
+    let is_segment = |file: &Path| file.extension().is_some_and(|ending| ending == "log");
+
+    for step in steps.iter().filter(|step| step.kind == StepKind::Lost) {
+        let place = if is_segment(&step.path) { step.path.parent().unwrap() } else { &step.path };
+        if !before.iter().any(|(file, _)| file.starts_with(place)) {
+            return Ok(true);
+        }
+
+        let Some(lost) = &step.offsets else { continue };
+        for (file, _) in after.iter().filter(|(file, _)| file.starts_with(place) && is_segment(file)) {
+            let segment = disk.names().read(file, u64::MAX)?.unwrap_or_default();
+            let is_later =
+                |batch: &Batch| batch.has_records() && batch.offsets.start >= lost.end.get() as u64;
+            if batches(&segment).iter().any(is_later) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// Copies a directory file by file, in the order of the names or in a random one. Skips files that disappear.

@@ -105,6 +105,18 @@ impl Oracle {
         self.stable_place(name, index).map_or(0, |place| self.partition(place).durable.at(self.now))
     }
 
+    /// Checks that a store which has just opened had no damage that must be accepted first.
+    pub(crate) fn check_may_open(&self) -> Checked {
+        let refused = self.damage.iter().find(|damage| damage.must_be_refused && !self.may_accept_losses);
+        require!(
+            Losses,
+            refused.is_none(),
+            "the store opened despite {:?}",
+            refused.map(|one| (&one.path, one.harm))
+        );
+        Ok(())
+    }
+
     /// Checks an entry of `Store::losses`.
     pub(crate) fn check_loss(&mut self, loss: &Loss) -> Checked {
         let is_new = self.losses.insert(loss.clone());
@@ -112,11 +124,29 @@ impl Oracle {
         let is_described = loss.keys_may_be_stale == is_compacted || self.has_deletion(&loss.topic, 0);
         require!(Records, is_described, "wrong report {loss:?}");
         require!(NoFalseAlarm, !is_new || !self.damage.is_empty(), "an undamaged store reports {loss}");
+        if is_new && !self.may_accept_losses {
+            self.check_was_unknown(loss)?;
+        }
 
         let verdict =
             self.accept_loss(&format!("{}-{}", loss.topic, loss.partition), loss.offsets.clone(), is_new);
         // A loss stays listed after its damage is repaired.
         if is_new { verdict } else { Ok(()) }
+    }
+
+    /// Checks that no file showed the offsets of a `loss` to be durable, because nobody has accepted it.
+    fn check_was_unknown(&self, loss: &Loss) -> Checked {
+        let places = self.places_in(&format!("{}-{}", loss.topic, loss.partition));
+        let is_unknown = |&place: &Place| {
+            let deleted = self.partition(place).start.at(self.now);
+            let is_excused = |offset| {
+                offset < deleted || self.may_be_torn(place, offset) || self.may_be_unclaimed(place, offset)
+            };
+            loss.offsets.clone().all(is_excused)
+        };
+
+        require!(Losses, places.is_empty() || places.iter().any(is_unknown), "nobody has accepted {loss}");
+        Ok(())
     }
 
     /// Checks that damage explains the reported loss of `offsets`, which may be missing from then on.
@@ -187,6 +217,7 @@ impl Oracle {
     pub(crate) fn forget_damage(&mut self) {
         self.healthy_since = self.tick();
         self.damage.clear();
+        self.may_accept_losses = self.repairs_itself || self.truncates;
         self.old_position_losses.append(&mut self.position_losses);
     }
 }

@@ -7,7 +7,6 @@ use kseg_store::StoredRecord;
 
 use super::{CONSUMERS, Change, Effect, Oracle, Place, Tick, Written};
 
-use crate::expected::Symptom;
 use crate::plan::DAY;
 use crate::records::number_of;
 use crate::run::{Checked, Rule, require};
@@ -149,7 +148,7 @@ impl Oracle {
             && self.is_damaged_within(place, end..u64::MAX, 0)
             && (end..required).all(is_gone);
         require!(
-            Records => self.is_damaged_within(place, end..u64::MAX, 0).then_some(Symptom::LogEndsEarly),
+            Records,
             end >= required || may_be_cut,
             "{place}: expected an end of at least {required}, found {end}"
         );

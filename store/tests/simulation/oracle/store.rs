@@ -41,6 +41,19 @@ impl Oracle {
         views.iter().try_for_each(|(place, view)| oracle.check_partition(*place, view, since, demand))
     }
 
+    /// Checks that no record follows the losses that a copy has accepted by itself.
+    pub(crate) fn check_lacks_only_newest(&self, view: &StoreView) -> Checked {
+        for loss in view.losses.iter().filter(|loss| self.damage.is_empty() && !self.losses.contains(loss)) {
+            let Some(topic) = view.topics.iter().find(|topic| topic.plan.name == loss.topic) else {
+                continue;
+            };
+            let last = topic.partitions[loss.partition as usize].records.last();
+            let is_newest = last.is_none_or(|record| record.offset() < loss.offsets.start);
+            require!(Losses, is_newest, "the copy has accepted {loss}, although later records exist");
+        }
+        Ok(())
+    }
+
     /// Checks that a copy of a running store has each record that was durable at `since`, or lists it among its `losses`.
     fn check_live_copy(&mut self, views: &Views<'_>, losses: &[Loss], since: Tick) -> Checked {
         for &(place, view) in views {
