@@ -15,9 +15,16 @@ use crate::error::{Error, Result};
 use crate::target::parent;
 use crate::target::suggestion;
 
-/// Opens a partition for reading.
-pub(crate) fn open_log(dir: &Path) -> Result<LogReader> {
+/// Opens a partition for a command that passes its records on. The reader returns only durable ones.
+pub(crate) fn open_durable(dir: &Path) -> Result<LogReader> {
     Ok(Log::open_read_only(dir, Arc::new(StdBackend::new()))?)
+}
+
+/// Opens a partition for inspection, which does not make a running broker's disk sync.
+pub(crate) fn open_log(dir: &Path) -> Result<LogReader> {
+    let mut reader = open_durable(dir)?;
+    reader.defer_syncs();
+    Ok(reader)
 }
 
 /// Opens one `.log` file for reading, whatever its name.

@@ -82,10 +82,12 @@ impl SelectedLog {
     }
 
     pub(crate) fn open(&self) -> Result<LogReader, ReadError> {
-        match &self.file {
-            Some(file) => file_scan::open_segment(file, Arc::new(StdBackend::new())),
-            None => Log::open_read_only(self.path(), Arc::new(StdBackend::new())),
-        }
+        let mut reader = match &self.file {
+            Some(file) => file_scan::open_segment(file, Arc::new(StdBackend::new()))?,
+            None => Log::open_read_only(self.path(), Arc::new(StdBackend::new()))?,
+        };
+        reader.defer_syncs();
+        Ok(reader)
     }
 
     /// Returns the entries of a checkpoint file in the data directory. A missing file has none.

@@ -10,7 +10,7 @@ use kseg_log::{LogReader, ReadEvent, ReadWarning};
 use super::archived::Archived;
 use crate::archive::as_url;
 use crate::error::Result;
-use crate::read::{check_sealed_file, open_log, open_segment};
+use crate::read::{check_sealed_file, open_durable, open_segment};
 use crate::source::Located;
 
 pub(crate) enum Event<'a> {
@@ -52,7 +52,7 @@ impl BatchStream {
         if path.is_file() && name.split('.').skip(1).any(|suffix| suffix == "log") {
             return Ok(BatchStream::Local(open_segment(path)?.into(), Some(path.clone())));
         }
-        Ok(BatchStream::Local(open_log(path)?.into(), None))
+        Ok(BatchStream::Local(open_durable(path)?.into(), None))
     }
 
     pub(crate) fn position(&self) -> Offset {

@@ -83,7 +83,10 @@ impl Files {
             Some(input) => input,
             None => self.input.insert(Input::new(&self.path, self.follow).map_err(fault)?),
         };
-        let source = BatchStream::open(input).map_err(|error| Fault::Unavailable(error.to_string()))?;
+        let mut source = BatchStream::open(input).map_err(|error| Fault::Unavailable(error.to_string()))?;
+        if let BatchStream::Local(reader, _) = &mut source {
+            reader.defer_syncs();
+        }
         match &source {
             BatchStream::Local(reader, _)
                 if self.topic_id.zip(reader.topic_id()).is_some_and(|(own, found)| own != found) =>
@@ -235,12 +238,7 @@ impl Feed for Files {
             self.read(number(offset).saturating_sub(1), &mut |_| {}).ok();
         }
         if let Some((BatchStream::Local(reader, _), _)) = &self.open {
-            match reader.sync(self.durable) {
-                // A medium that cannot be synced has no writer.
-                Err(kseg_log::ReadError::Log(kseg_log::Error::Io(error)))
-                    if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::ReadOnlyFilesystem) => {}
-                synced => self.durable = Some(synced.map_err(|error| fault(error.into()))?),
-            }
+            self.durable = Some(reader.sync(self.durable).map_err(|error| fault(error.into()))?);
         }
         Ok(())
     }

@@ -290,7 +290,14 @@ fn at_every_reader_call(change: fn(&Log) -> Outcome, check: impl Fn(&Follower, &
             assert!(
                 matches!(
                     call,
-                    Call::Open | Call::Read | Call::Len | Call::List | Call::Stat | Call::ReadFile
+                    Call::Open
+                        | Call::Read
+                        | Call::Len
+                        | Call::List
+                        | Call::Stat
+                        | Call::ReadFile
+                        | Call::SyncFile
+                        | Call::SyncDir
                 ),
                 "{call:?}"
             );

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Batch, BatchHeader, Offset, Timestamp, Uuid};
-use kseg_io_backends::Backend;
+use kseg_io_backends::{Backend, IoError};
 
 use super::cache::ReadCache;
 use super::cursor::Cursor;
@@ -20,6 +20,7 @@ use super::scanner::Step;
 use super::tail::Loaded;
 use super::{gaps, journal, offloaded, search};
 use crate::kafka::partition::Log;
+use crate::kafka::partition::open::Checkpoint;
 use crate::sync::Mutex;
 
 /// Apparent damage is read again this many times, because the buffered bytes can be older than a flush or a truncation.
@@ -30,6 +31,8 @@ impl Log {
     /// Opens the log in `dir` for reading, positioned at the log start offset.
     ///
     /// The reader writes nothing, takes no lock and maps no file, so it is safe next to a running broker or another writer.
+    ///
+    /// It returns only records that survive a power loss. If no checkpoint shows that a batch is durable, it syncs the files first.
     ///
     /// ```
     /// use kseg_log::read::ReadEvent;
@@ -152,6 +155,8 @@ impl LogReader {
                 .chain(gaps::at_start(&partition, &layout))
                 .collect(),
             expected_end: closed_end.max(layout.last_snapshot),
+            durable: Some(closed_end.unwrap_or_default()),
+            has_new_bytes: false,
             partition,
             layout,
             topic_id,
@@ -198,6 +203,10 @@ pub struct LogReader {
     gap_start: Option<Offset>,
     /// An end offset that the log had reached before the reader was opened.
     expected_end: Option<Offset>,
+    /// The offset below which the log is known to be durable, or `None` if the caller syncs it.
+    durable: Option<Offset>,
+    /// Whether the reader has read from a file since its last sync.
+    has_new_bytes: bool,
     /// The latest warning about the end of the log, kept to avoid repeating it on every poll.
     end_warning: Option<ReadWarning>,
     /// The base offset of the segment whose preallocated space was found to hold no batch.
@@ -327,33 +336,45 @@ impl LogReader {
         self.topic_id
     }
 
+    /// Stops the reader from syncing, for a caller that returns no records or that calls [`sync`](Self::sync) for several
+    /// batches. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn defer_syncs(&mut self) {
+        self.durable = None;
+    }
+
     /// Makes the log durable up to the reader's position. Takes and returns the offset known to be durable. Not part
     /// of the stable API.
     #[doc(hidden)]
     pub fn sync(&self, durable: Option<Offset>) -> Result<Offset, ReadError> {
+        self.sync_before(self.next, durable)
+    }
+
+    /// Works like [`sync`](Self::sync), up to the `end` of the last batch that was read.
+    fn sync_before(&self, end: Offset, durable: Option<Offset>) -> Result<Offset> {
         let from = durable.or_else(|| self.partition.checkpoint(RECOVERY_POINTS).ok()?).unwrap_or_default();
-        if self.next <= from {
+        if end <= from {
             return Ok(from);
         }
         // Everything before a journalled record is durable or journalled.
         if let Some(journal) = self.partition.journal.as_ref().filter(|_| self.journalled.is_some()) {
-            return Ok(journal.sync(&*self.partition.backend).map(|()| self.next)?);
+            return Ok(journal.sync(&*self.partition.backend).map(|()| end)?);
         }
         let names = self.partition.backend.names();
-        let mut reached = self.next;
+        let mut reached = end;
         let mut new_file = durable.is_none();
 
         // Include earlier segments, because recovery drops everything after an incomplete one.
         let segments = &self.layout.segments;
-        let segments = &segments[..segments.partition_point(|segment| segment.base < self.next)];
+        let segments = &segments[..segments.partition_point(|segment| segment.base < end)];
         let synced = *self.layout.synced.lock();
         let is_durable =
-            |segment: &SegmentFile| segment.next_base.is_some_and(|end| end < from || end <= synced);
+            |segment: &SegmentFile| segment.next_base.is_some_and(|next| next < from || next <= synced);
         for segment in &segments[segments.partition_point(is_durable)..] {
             match names.sync_file(&segment.path) {
                 // Retention and compaction remove only committed segments.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
-                result => result?,
+                result => unless_read_only(result)?,
             }
         }
 
@@ -362,14 +383,43 @@ impl LogReader {
             reached = reached.max(last.next_base.unwrap_or(reached));
             *self.layout.synced.lock() = synced.max(last.next_base.unwrap_or(last.base));
         }
-        if new_file {
-            names.sync_dir(self.dir()).map_err(|error| self.partition.folder_error(error))?;
+        if new_file && !self.partition.is_file {
+            let synced = unless_read_only(names.sync_dir(self.dir()));
+            synced.map_err(|error| self.partition.folder_error(error))?;
         }
         Ok(reached)
     }
 
+    /// Makes sure that a power loss cannot remove the batch at the cursor, which ends at `end`.
+    fn make_durable(&mut self, end: Offset) -> Result<()> {
+        let Some(known) = self.durable.filter(|&known| self.has_new_bytes && known < end) else {
+            return Ok(());
+        };
+
+        // An unreadable checkpoint is no evidence.
+        let checkpoint = Checkpoint::read(&*self.partition.backend, self.dir()).ok().flatten();
+        let known = checkpoint.map_or(known, |checkpoint| known.max(checkpoint.recovery_point()));
+        if end <= known {
+            self.durable = Some(known);
+            return Ok(());
+        }
+
+        // One sync covers all that the active segment holds before it starts.
+        let is_last = self.layout.journalled.is_none() && self.cursor.as_ref().is_some_and(Cursor::is_active);
+        let written = is_last.then(|| search::log_end(&self.partition, &self.layout).ok()).flatten();
+        let synced = self.sync_before(end, Some(known))?;
+
+        self.durable = written.max(Some(synced));
+        self.has_new_bytes = false;
+        Ok(())
+    }
+
     /// Consumes the batch at the cursor, or the next warning if there is no `header`.
     fn take(&mut self, header: Option<BatchHeader>) -> Result<Option<ReadEvent<'_>>> {
+        if let Some(header) = header {
+            self.make_durable(header.next_offset())?;
+        }
+
         if let (Some(header), Some(loaded)) = (header, &mut self.journalled) {
             let from = std::mem::replace(&mut self.next, header.next_offset());
             self.gap_start = None;
@@ -506,6 +556,7 @@ impl LogReader {
         }
         let mut loaded = self.partition.load_journalled(&self.layout, self.next)?;
         self.journalled = loaded.find(self.next)?.map(|_| loaded);
+        self.has_new_bytes = true;
         Ok(self.journalled.is_some())
     }
 
@@ -532,7 +583,9 @@ impl LogReader {
                 break;
             }
             // Newly read bytes continue the earlier ones only if the log was not truncated or recreated in between.
-            if cursor.scanner.file.take_refilled()
+            let is_refilled = cursor.scanner.file.take_refilled();
+            self.has_new_bytes |= is_refilled;
+            if is_refilled
                 && (self.history.has_moved(&self.partition)?
                     || differs(self.topic_id, self.partition.topic_id()))
             {
@@ -598,8 +651,19 @@ impl LogReader {
         self.last_in_segment = None;
         self.gap_start = None;
         self.expected_end = None;
+        self.durable = self.durable.min(Some(offset));
         *self.searched_zeros.lock() = None;
         self.warnings.push_back(warning);
+    }
+}
+
+/// Ignores the failure of a sync on a medium that cannot be synced, and so has no writer.
+fn unless_read_only(synced: Result<(), IoError>) -> Result<(), IoError> {
+    match synced {
+        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::ReadOnlyFilesystem) => {
+            Ok(())
+        }
+        synced => synced,
     }
 }
 

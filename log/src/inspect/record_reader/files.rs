@@ -51,7 +51,8 @@ impl LogSource {
 
 impl FileSource {
     /// Creates a source that starts at the reader's position.
-    pub fn new(reader: LogReader, backend: Arc<dyn Backend>) -> Self {
+    pub fn new(mut reader: LogReader, backend: Arc<dyn Backend>) -> Self {
+        reader.defer_syncs();
         FileSource { reader, backend, durable: None, rewind: false, checked: None, loss: None }
     }
 
