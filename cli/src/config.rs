@@ -64,8 +64,6 @@ impl SourceArgs {
         LogConfig::from_pairs(pairs.iter().copied())
             .map_err(|error| Error::Usage(format!("--set: {error}")))?;
         let mut sources = ConfigSources::default();
-        // The directory's own program may keep its records, so only a broker's directory has Kafka's seven days.
-        sources.keep_if_retention_unset = true;
         sources.metadata_dir = self.metadata_dir.clone();
         sources.server_properties = self.server_properties.clone();
         sources.overrides.extend(pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())));

@@ -22,7 +22,6 @@ impl Wal {
     /// Opens the log, and recovers it after a crash. Fails if it has lost entries.
     fn open(backend: Arc<dyn Backend>, folder: &Path) -> Result<Wal> {
         let mut options = OpenOptions::new(backend);
-        options.config.retention_ms = -1; // only `release_before` deletes entries
         options.config.segment_bytes = 64 << 20;
 
         let log = Log::open_unreplicated(&folder.join("wal-0"), options)?;

@@ -12,7 +12,7 @@
 //! | Append many records with one write, or set timestamps and headers | [`BatchWriter`] |
 //! | Wait for durability in async code | [`BatchWriter::sync_async`] |
 //! | Wait for new records | [`RecordReader::readable`] |
-//! | Delete old records | Call [`Log::delete_old_segments`] periodically. By default, it deletes those older than seven days. |
+//! | Delete old records | Call [`Log::delete_old_segments`] periodically. It deletes only by the limits that you have set. |
 //! | Select another I/O backend | [`OpenOptions::new`] |
 //! | Serve raw batches, as a broker does | [`Log::read`] |
 //! | Read a partition that another process writes | [`LogReader`], from [`Log::open_read_only`] |

@@ -134,7 +134,10 @@ impl Local {
             .to_pairs()
             .into_iter()
             .filter_map(|(key, _)| Some((key, resolved.get(key)?)));
-        let own = known.filter(|(_, (_, origin))| *origin != ConfigOrigin::Default);
+        // The cluster would delete after seven days what this directory keeps without a limit.
+        let own = known.filter(|&(key, (value, origin))| {
+            origin != ConfigOrigin::Default || (key == "retention.ms" && value == "-1")
+        });
         Ok(own.map(|(key, (value, _))| (key.to_owned(), value.to_owned())).collect())
     }
 }

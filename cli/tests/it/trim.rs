@@ -138,12 +138,17 @@ fn all_commands_agree_on_whether_records_expire() {
 }
 
 #[test]
-fn a_brokers_directory_has_the_default_of_seven_days() {
+fn only_a_topic_whose_broker_settings_are_read_has_seven_days() {
     let fixture = Fixture::from_kafka();
     fixture.ok("topics create d local --write");
 
     let described = fixture.ok("topics describe d local --all --json").json();
-    assert_eq!(described[0]["config.retention.ms"], "604800000");
+    assert_eq!(described[0]["config.retention.ms"], "-1");
+
+    fixture.write("empty.properties", "log.dirs=d\n");
+    let describe = "topics describe d --all --json --metadata-dir meta --server-properties empty.properties";
+    let described = fixture.ok(describe).json();
+    assert!(described.iter().any(|topic| topic["config.retention.ms"] == "604800000"), "{described:?}");
 }
 
 #[test]

@@ -184,9 +184,9 @@ pub(crate) fn is_uncompacted(
 ) -> bool {
     let is_known = |config: &ConfigResolver| {
         config.partition(id).get("cleanup.policy").is_some_and(|(policy, origin)| {
-            // A log that is opened on its own gets its configuration from the caller.
-            let applies =
-                origin != ConfigOrigin::Default || checkpointed || config.is_broker_topic(&id.topic);
+            // A log that is opened on its own may have had another policy before.
+            let is_lone = matches!(origin, ConfigOrigin::Default | ConfigOrigin::Log);
+            let applies = !is_lone || checkpointed || config.is_broker_topic(&id.topic);
             applies && !policy.contains("compact")
         })
     };

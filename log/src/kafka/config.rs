@@ -8,6 +8,7 @@ mod broker;
 mod cluster;
 mod extra_keys;
 mod folder_ids;
+pub(crate) mod folder_settings;
 pub(crate) mod folders;
 pub(crate) mod hidden_encodings;
 mod resolved;
@@ -45,8 +46,16 @@ use crate::order;
 /// Replication keys and the limits of tiered storage have no effect, but are preserved so that a topic's
 /// configuration round-trips.
 ///
+/// # Keys that are set
+/// A key that is set replaces a saved value, and one that is not set leaves it in force. [`from_pairs`](Self::from_pairs) and
+/// [`with_pairs`](Self::with_pairs) set a key to any value. Assigning a field sets its key too, unless the field already had
+/// that value: use `with_pairs` to restore a default such as `cleanup.policy=delete`. The two retention limits start as
+/// [`UNSET`](Self::UNSET), so assigning -1 always removes a saved limit.
+///
+/// Two configurations are equal if they have the same effect, whichever keys are set.
+///
 /// Source: Kafka `LogConfig`, `TopicConfig`.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct LogConfig {
     /// The segment size in bytes that triggers a roll. Also the limit for one append and the preallocation
     /// size. Default: 1 GiB (1073741824). Range: 1048576 and up.
@@ -71,10 +80,11 @@ pub struct LogConfig {
     /// The time since the last flush after which the log is flushed, in ms. Default: never
     /// (9223372036854775807). Range: 0 and up.
     pub flush_ms: i64,
-    /// The log size in bytes above which the oldest segments are deleted. Default: -1. Range: any; below 0 is
-    /// no limit.
+    /// The log size in bytes above which the oldest segments are deleted. Default: [`UNSET`](Self::UNSET).
+    /// Range: any; below 0 is no limit.
     pub retention_bytes: i64,
-    /// Age above which segments are removed, in ms. Default: 7 days (604800000). Range: -1 and up; -1 is no limit.
+    /// Age above which segments are removed, in ms. Default: [`UNSET`](Self::UNSET), unlike Kafka's seven days.
+    /// Range: -1 and up; -1 is no limit.
     pub retention_ms: i64,
     /// Whether old records are removed by retention, compaction, both or neither. Default: delete.
     pub cleanup_policy: CleanupPolicy,
@@ -138,6 +148,25 @@ pub struct LogConfig {
     pub leader_replication_throttled_replicas: ThrottledReplicas,
     /// The replicas throttled on the follower. Has no effect in kseg. Default: empty.
     pub follower_replication_throttled_replicas: ThrottledReplicas,
+    /// What the other fields cannot show. It is public only so that `..LogConfig::default()` compiles.
+    #[doc(hidden)]
+    pub marks: KeyMarks,
+}
+
+/// Two sets of [`LogConfig::KEYS`], with one bit for each key.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyMarks {
+    /// The keys that were set by name.
+    named: u64,
+    /// The limits in which -1 has replaced [`LogConfig::UNSET`].
+    filled: u64,
+}
+
+const _: () = assert!(LogConfig::KEYS.len() <= u64::BITS as usize);
+
+/// Returns the bit of `key` in [`KeyMarks`], or 0 if it has no field.
+fn bit(key: &str) -> u64 {
+    LogConfig::KEYS.iter().position(|known| *known == key).map_or(0, |index| 1 << index)
 }
 
 /// The default of `message.timestamp.after.max.ms`.
@@ -154,8 +183,8 @@ impl Default for LogConfig {
             index_interval_bytes: 4096,
             flush_messages: i64::MAX,
             flush_ms: i64::MAX,
-            retention_bytes: -1,
-            retention_ms: 7 * 24 * 60 * 60 * 1000,
+            retention_bytes: LogConfig::UNSET,
+            retention_ms: LogConfig::UNSET,
             cleanup_policy: CleanupPolicy::DELETE,
             delete_retention_ms: 24 * 60 * 60 * 1000,
             min_compaction_lag_ms: 0,
@@ -180,11 +209,17 @@ impl Default for LogConfig {
             remote_log_delete_on_disable: false,
             leader_replication_throttled_replicas: ThrottledReplicas::default(),
             follower_replication_throttled_replicas: ThrottledReplicas::default(),
+            marks: KeyMarks::default(),
         }
     }
 }
 
 impl LogConfig {
+    /// The value of `retention_ms` and `retention_bytes` until they are set. A saved limit then applies, or else none.
+    ///
+    /// It is never printed or parsed, and the configuration of an open log has -1 instead.
+    pub const UNSET: i64 = -2;
+
     /// The key of a topic's size cap in `kseg-store`. Parsing checks its value and ignores it. Kafka does not know it.
     pub const STORE_MAX_BYTES: &'static str = "kseg.max.bytes";
 
@@ -219,8 +254,49 @@ impl LogConfig {
     /// parses the result back into an equal configuration.
     pub fn to_pairs(&self) -> Vec<(&'static str, String)> {
         let mut pairs = Vec::with_capacity(Self::KEYS.len());
-        self.print_into(&mut pairs);
+        self.clone().without_unset().print_into(&mut pairs);
         pairs
+    }
+
+    /// Replaces [`UNSET`](Self::UNSET) with -1, once no other source can supply a limit. The keys still count as not set.
+    pub(crate) fn without_unset(mut self) -> LogConfig {
+        for (key, limit) in
+            [("retention.ms", &mut self.retention_ms), ("retention.bytes", &mut self.retention_bytes)]
+        {
+            if *limit == Self::UNSET {
+                *limit = -1;
+                self.marks.filled |= bit(key);
+            }
+        }
+        self
+    }
+
+    /// Returns whether the caller has set `key`, by its name or through its field.
+    pub(crate) fn is_set(&self, key: &str) -> bool {
+        let is_given = |limit| match limit {
+            Self::UNSET => false,
+            -1 => self.marks.filled & bit(key) == 0,
+            _ => true,
+        };
+        match key {
+            "retention.ms" => is_given(self.retention_ms),
+            "retention.bytes" => is_given(self.retention_bytes),
+            _ => self.marks.named & bit(key) != 0 || self.is_assigned(key),
+        }
+    }
+
+    /// Parses and sets one key. The ranges are checked later, except that no text stands for [`UNSET`](Self::UNSET).
+    fn set(&mut self, key: &str, value: &str) -> Result<(), ConfigError> {
+        self.parse_field(key, value)?;
+        self.marks.named |= bit(key);
+        self.marks.filled &= !bit(key);
+
+        match key {
+            "retention.ms" => at_least(key, self.retention_ms, -1)?,
+            "retention.bytes" if self.retention_bytes == Self::UNSET => self.retention_bytes = -1,
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Checks value ranges and cross-key rules.
@@ -240,7 +316,9 @@ impl LogConfig {
         at_least("index.interval.bytes", self.index_interval_bytes, 0)?;
         at_least("flush.messages", self.flush_messages, 1)?;
         at_least("flush.ms", self.flush_ms, 0)?;
-        at_least("retention.ms", self.retention_ms, -1)?;
+        if self.retention_ms != Self::UNSET {
+            at_least("retention.ms", self.retention_ms, -1)?;
+        }
         at_least("delete.retention.ms", self.delete_retention_ms, 0)?;
         at_least("min.compaction.lag.ms", self.min_compaction_lag_ms, 0)?;
         at_least("max.compaction.lag.ms", self.max_compaction_lag_ms, 1)?;
@@ -395,8 +473,7 @@ macro_rules! keys {
             /// The names of all keys that have a field, in the order of Kafka's documentation.
             pub const KEYS: &'static [&'static str] = &[$($key),*];
 
-            /// Parses and sets one key without checking its range.
-            fn set(&mut self, key: &str, value: &str) -> Result<(), ConfigError> {
+            fn parse_field(&mut self, key: &str, value: &str) -> Result<(), ConfigError> {
                 match key {
                     $($key => self.$field = read(key, value)?,)*
                     _ => extra_keys::check(key, value)?,
@@ -406,6 +483,22 @@ macro_rules! keys {
 
             fn print_into(&self, pairs: &mut Vec<(&'static str, String)>) {
                 $(if let Some(value) = self.$field.print() { pairs.push(($key, value)); })*
+            }
+
+            /// Returns whether the field of `key` has changed since [`LogConfig::default`]. An assignment leaves no other trace.
+            fn is_assigned(&self, key: &str) -> bool {
+                let initial = LogConfig::default();
+                match key {
+                    $($key => self.$field != initial.$field,)*
+                    _ => false,
+                }
+            }
+        }
+
+        impl PartialEq for LogConfig {
+            fn eq(&self, other: &Self) -> bool {
+                let (left, right) = (self.clone().without_unset(), other.clone().without_unset());
+                $(left.$field == right.$field)&&*
             }
         }
     };

@@ -71,6 +71,7 @@ use kseg_segment::{Segment, SegmentConfig};
 use crate::embedded::hooks;
 use crate::error::{Error, Result, is_lease_ended};
 use crate::kafka::config::LogConfig;
+use crate::kafka::config::folder_settings::FolderSettings;
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::pressure::PressureGauge;
@@ -128,6 +129,8 @@ pub struct Log {
     pub(crate) report: LoadReport,
     /// The resume point at which recovery started, or 0. No other program has changed the earlier records.
     pub(crate) resumed_at: Offset,
+    /// The settings that the log saves in its folder, unless it belongs to a data directory.
+    pub(crate) settings: Option<Mutex<FolderSettings>>,
     /// Must be dropped after `inner`.
     pub(crate) _flush_task: group_commit::FlushTaskGuard,
 }
@@ -564,17 +567,34 @@ impl Log {
     /// Replaces the configuration. Roll, retention and flush settings apply immediately. Index size and
     /// interval apply from the next segment.
     ///
+    /// A log without a data directory saves the keys that `config` sets in place of its earlier ones. On a full disk, it
+    /// tries again at the close.
+    ///
     /// # Errors
-    /// [`Error::Config`] if a value is out of range or conflicts with another. The old configuration is kept.
+    /// [`Error::Config`] if a value is out of range or conflicts with another, and [`Error::Io`] if the settings cannot be
+    /// saved. The old configuration is kept.
     pub fn update_config(&self, config: LogConfig) -> Result<()> {
         config.validate_if_tiered(self.inner.is_tiered())?;
+
+        // The lock orders concurrent changes, so the file ends up with the one in force.
+        let mut settings = self.settings.as_ref().map(Mutex::lock);
+        if let Some(settings) = &mut settings {
+            settings.replace(&*self.inner.backend, &self.inner.dir, &config)?;
+        }
         let changes_flush_ms = config.flush_ms != self.inner.config().flush_ms;
-        self.inner.set_config(config);
+        self.inner.set_config(config.without_unset());
+        drop(settings);
 
         if changes_flush_ms {
             self.inner.start_flush_timer();
         }
         Ok(())
+    }
+
+    /// Saves the settings in the log's folder, if it keeps them there and they have changed.
+    fn save_settings(&self) -> Result<()> {
+        let Some(settings) = &self.settings else { return Ok(()) };
+        settings.lock().save(&*self.inner.backend, &self.inner.dir)
     }
 }
 

@@ -29,6 +29,7 @@ use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::partition::open::REPAIR_UNFINISHED;
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
+use crate::own_files;
 use crate::verify::side_files::{lacks_count, partition_metadata};
 use crate::verify::walk::leader_epochs;
 use crate::verify::{Problem, Report, Severity, Verifier};
@@ -772,6 +773,9 @@ fn triage(report: &Report, dir: &Path, id: &TopicPartition, draft: &mut Draft) -
             }
             Problem::FileName if finding.severity == Severity::Error && parent(&finding.path) == dir => {
                 draft.set_aside(finding.path.clone(), &finding.message);
+            }
+            Problem::Content if finding.path.ends_with(own_files::SETTINGS) => {
+                draft.set_aside(finding.path.clone(), "it is damaged; open the log with its settings again");
             }
             _ => {}
         }

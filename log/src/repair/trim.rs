@@ -92,8 +92,7 @@ impl Trim {
         let backend = &*self.backend;
         let mut scope = Scope::open(backend, path, self.dry_run)?;
         let named = self.select(&mut scope, path)?;
-        let sources = ConfigSources { keep_if_retention_unset: true, ..self.sources.clone() };
-        let resolver = ConfigResolver::read(backend, &scope.root, &sources)?;
+        let resolver = ConfigResolver::read(backend, &scope.root, &self.sources)?;
         let checkpoint = |name| self.read_checkpoint(&scope.root.join(name), &resolver);
         let (cleaned, watermarks) = (checkpoint(CLEANER_OFFSETS)?, checkpoint(HIGH_WATERMARKS)?);
         // A replay skips deleted segments and needs space, so the journal of a killed process does not prevent a trim.

@@ -29,7 +29,7 @@ use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 use crate::order;
-use crate::own_files::ROLLING_CHECKPOINT;
+use crate::own_files::{ROLLING_CHECKPOINT, SETTINGS};
 use crate::sync::Mutex;
 
 /// The size limit for a snapshot that is read whole to explain a gap.
@@ -120,6 +120,7 @@ impl<'a> Partition<'a> {
         };
         partition.epochs.take_if(|epochs| epochs.is_empty() && is_rolling_log(backend, dir));
         let has_rolling_checkpoint = entries.iter().any(|entry| entry.name == ROLLING_CHECKPOINT);
+        let has_settings = entries.iter().any(|entry| entry.name == SETTINGS);
         for entry in entries.into_iter().filter(|entry| entry.kind == Kind::File) {
             partition.add_file(entry.name.to_string_lossy().into_owned(), &mut report);
         }
@@ -131,6 +132,9 @@ impl<'a> Partition<'a> {
             report.add(Finding::new(Problem::Content, &dir.join(STATE_FILE), error.to_string()));
             None
         });
+        if has_settings {
+            side_files::settings(backend, dir, &mut report);
+        }
         partition.own_end = partition.read_own_end().map(Offset::get);
         partition.log_start = partition.checkpoint(LOG_STARTS).max(stored.map(Offset::get)).unwrap_or(0);
         let first = partition.segments.first().map_or(i64::MAX, |(base, _)| *base);

@@ -10,7 +10,9 @@ use kseg_io_backends::Backend;
 
 use super::problem::Problem;
 use super::report::{Finding, Report};
+use crate::error::Error;
 use crate::inspect::read_only::file::{BufferedFile, Result, field};
+use crate::kafka::config::folder_settings;
 
 /// The line of the first entry in a checkpoint file.
 pub const FIRST_ENTRY_LINE: usize = 3;
@@ -83,6 +85,16 @@ pub fn metadata<T>(
     parse(&read(backend, path, report)?)
         .map_err(|error| report.add(invalid(path, error.line, error.expected, &error.found)))
         .ok()
+}
+
+/// Checks the settings that a log has saved in its folder `dir`.
+pub(super) fn settings(backend: &dyn Backend, dir: &Path, report: &mut Report) {
+    match folder_settings::read(backend, dir) {
+        Ok(_) => {}
+        Err(Error::Metadata { path, cause }) => report.add(Finding::new(Problem::Content, &path, cause)),
+        Err(Error::Io(error)) => report.readable(Err(error)).unwrap_or(()),
+        Err(error) => report.add(Finding::new(Problem::Unreadable, dir, error.to_string())),
+    }
 }
 
 /// Returns the leader epochs, which are empty if the file is absent, or `None` if it is invalid.

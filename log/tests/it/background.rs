@@ -205,7 +205,7 @@ fn periodic_tasks_do_not_wait_for_the_removal_of_a_partition() {
     )
     .unwrap();
     dir.create_topic("old", 1, []).unwrap();
-    dir.create_topic("t", 1, [("flush.ms", "5")]).unwrap();
+    dir.create_topic("t", 1, [("flush.ms", "5"), ("retention.ms", "604800000")]).unwrap();
     dir.delete_topic("old").unwrap();
     stall.await_arrival();
 

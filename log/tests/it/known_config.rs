@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::{PartitionMetadata, Uuid, testing};
 use kseg_log::{
-    BrokerConfig, CleanupPolicy, ConfigOrigin, ConfigResolver, ConfigSources, LoadOptions, Log, LogConfig,
-    LogDir, LogDirOptions, LogManager, TopicPartition,
+    BrokerConfig, CleanupPolicy, ConfigOrigin, ConfigResolver, ConfigSources, LoadOptions, Log, LogDir,
+    LogDirOptions, LogManager, TopicPartition,
 };
 
 use crate::support::*;
@@ -104,10 +104,54 @@ fn warns(dir: &LogDir, text: &str) -> bool {
 }
 
 #[test]
-fn default_retention_applies_in_a_standalone_directory() {
+fn unset_retention_keeps_everything_in_a_standalone_directory() {
     let bench = standalone();
     let dir = open(&bench);
-    assert_eq!((retained(&bench, &dir, &[]), dir.warnings()), (0, vec![]));
+    assert_eq!((retained(&bench, &dir, &[]), dir.warnings()), (10, vec![]));
+    assert_eq!(retained(&bench, &open(&bench), &[("log.retention.bytes", "1073741824")]), 10);
+}
+
+#[test]
+fn explicit_seven_days_replace_a_saved_default() {
+    let bench = standalone();
+    assert_eq!(retained(&bench, &open(&bench), &[("log.retention.ms", "-1")]), 10);
+    assert_eq!(retained(&bench, &open(&bench), &[("log.retention.hours", "168")]), 0);
+}
+
+#[test]
+fn explicit_delete_policy_replaces_a_saved_default() {
+    let bench = standalone();
+    let limit = ("log.retention.ms", "1");
+    assert_eq!(retained(&bench, &open(&bench), &[("log.cleanup.policy", "compact")]), 10);
+    assert_eq!(retained(&bench, &open(&bench), &[limit]), 10);
+    assert_eq!(retained(&bench, &open(&bench), &[limit, ("log.cleanup.policy", "delete")]), 0);
+}
+
+#[test]
+fn partition_config_follows_its_topics_retention_unless_it_sets_one() {
+    let bench = standalone();
+    let dir = open(&bench);
+    dir.alter_topic("t", [("retention.ms", "5000000000")], []).unwrap();
+    let retention =
+        |pairs| dir.get_or_create(&partition(), Some(config(pairs))).unwrap().config().retention_ms;
+
+    assert_eq!(retention(&[("segment.ms", "5")]), 5_000_000_000);
+    assert_eq!(retention(&[("retention.ms", "604800000")]), 604_800_000);
+    assert_eq!(retention(&[("retention.ms", "-1")]), -1);
+}
+
+#[test]
+fn settings_saved_by_an_earlier_release_keep_their_meaning() {
+    let bench = standalone();
+    let retention = |dir: &LogDir| dir.get(&partition()).unwrap().unwrap().config().retention_ms;
+    let saved =
+        r#"{"version":1,"defaults":{"retention.ms":"5000000000"},"partitions":{"t-0":{"config":{}}}}"#;
+    write(&bench, "/disk0/kseg-config.json", saved);
+    assert_eq!(retention(&open(&bench)), 5_000_000_000);
+
+    // Such a partition never followed a shorter limit.
+    write(&bench, "/disk0/kseg-config.json", saved.replace("5000000000", "1000"));
+    assert_eq!(retention(&open(&bench)), -1);
 }
 
 #[test]
@@ -282,7 +326,7 @@ fn partition_config_applies_to_an_open_log_and_survives_a_crash() {
     assert_eq!(retained(&bench, &dir, &[("log.retention.ms", "1")]), 10);
     let dir = open(&bench);
     dir.clear_saved_config().unwrap();
-    assert_eq!(retained(&bench, &dir, &[]), 0);
+    assert_eq!(retained(&bench, &dir, &[("log.retention.ms", "1")]), 0);
 }
 
 #[test]
@@ -302,7 +346,7 @@ fn background_defaults_apply_and_only_protective_ones_survive_a_restart() {
     assert_eq!(retained(&bench, &open(&bench), &[("log.retention.ms", "-1")]), 10);
     assert_eq!(retained(&bench, &open(&bench), &[]), 10);
     assert_eq!(retained(&bench, &open(&bench), &[("log.retention.ms", "1")]), 0);
-    assert_eq!(open(&bench).config_of("t").unwrap().retention_ms, LogConfig::default().retention_ms);
+    assert_eq!(open(&bench).config_of("t").unwrap().retention_ms, -1);
 }
 
 #[test]
@@ -360,7 +404,7 @@ fn a_compacted_topic_without_a_cleaner_gets_retention_and_a_warning() {
         let bench = standalone();
         let dir = open(&bench);
         dir.alter_topic("t", [("cleanup.policy", policy)], []).unwrap();
-        assert_eq!(retained(&bench, &dir, &[]), left);
+        assert_eq!(retained(&bench, &dir, &[("log.retention.hours", "168")]), left);
         assert!(warns(&dir, "topic t: compaction needs a running cleaner"));
     }
 }

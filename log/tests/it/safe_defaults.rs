@@ -222,10 +222,11 @@ fn a_second_process_cannot_open_the_log() {
 }
 
 #[test]
-fn a_lone_log_in_a_brokers_directory_gets_no_default_retention() {
+fn a_brokers_directory_ends_the_saved_retention_of_a_lone_log() {
     for (is_broker, deleted) in [(false, 1), (true, 0)] {
-        let bench = Bench::new(&[]);
+        let mut bench = Bench::new(&[("retention.ms", "604800000")]);
         lead(&open(&bench), 1, 1, 100);
+        bench.config = config(&[]);
         if is_broker {
             let path = bench.dir.with_file_name("meta.properties");
             bench.backend.names().write(&path, b"version=0\nbroker.id=1\n", true).unwrap();
@@ -239,7 +240,7 @@ fn a_lone_log_in_a_brokers_directory_gets_no_default_retention() {
 
 #[test]
 fn the_default_scheduler_frees_the_space_of_deleted_segments() {
-    let bench = Bench::new(&[("file.delete.delay.ms", "1")]);
+    let bench = Bench::new(&[("file.delete.delay.ms", "1"), ("retention.ms", "604800000")]);
     let options = OpenOptions { config: bench.config.clone(), ..OpenOptions::new(bench.backend.clone()) };
     let log = Log::open_replica(&bench.dir, options).unwrap();
     lead(&log, 1, 1, 100);

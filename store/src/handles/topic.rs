@@ -92,7 +92,8 @@ impl Topic {
             // The store derives this value from the retention limit.
             LogConfig { internal_segment_bytes: None, ..LogConfig::clone(&log.config()) }.to_pairs()
         });
-        let inherited = effective.filter(|pair| !defaults.contains(pair));
+        // Without `retention.ms`, a broker would delete records after seven days.
+        let inherited = effective.filter(|pair| pair.0 == "retention.ms" || !defaults.contains(pair));
         let mut own = self.state.settings.lock().clone();
         own.remove(LogConfig::STORE_MAX_BYTES);
         collect_map(inherited.map(|(key, value)| (key.to_owned(), value)).chain(own))

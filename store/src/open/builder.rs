@@ -531,6 +531,6 @@ fn inspect(backend: &dyn Backend, path: &Path, may_create: bool, found: &mut Fin
         }
         _ => {}
     }
-    // Topics created by other tools would otherwise get Kafka's default of seven days.
+    // The directory saves this, so that its topics list it among their settings.
     Ok(LogConfig { retention_ms: -1, ..base_config() })
 }

@@ -185,8 +185,7 @@ impl TopicConfig {
                 None => settings.remove(key),
             };
         }
-        let merged = LogConfig { retention_ms: -1, ..LogConfig::default() }
-            .with_pairs(pairs(&settings))
+        let merged = LogConfig::from_pairs(pairs(&settings))
             .map_err(|error| Error::invalid(format!("topic {topic}: {error}")))?;
         if self.changes.contains_key("compression.type")
             && let Some(codec) = merged.compression_type.codec().filter(|codec| !codec.is_enabled())

@@ -65,8 +65,8 @@ fn a_replica_keeps_its_topic_id_and_its_configuration() {
         let (dir, log) = open(root.path());
         assert_eq!(dir.topic_id(log.partition()).unwrap().unwrap().to_string(), TOPIC_ID);
         assert_eq!(log.config().segment_index_bytes, 1024);
-        // Retention is off for a topic that the directory does not know.
-        assert_eq!(log.config().retention_ms, LogConfig::default().retention_ms);
+        // Cleanup is off for a topic that the directory does not know.
+        assert_eq!(log.config().cleanup_policy, LogConfig::default().cleanup_policy);
         dir.shutdown().unwrap();
     }
 }

@@ -58,7 +58,8 @@ fn record_limit(op: Fields<'_>) -> usize {
 }
 
 fn config(op: Fields<'_>) -> Result<LogConfig, Failure> {
-    let mut pairs = Vec::new();
+    // Kafka's log has this limit unless the operation sets another.
+    let mut pairs = vec![("retention.ms", "604800000".to_owned())];
     if let Some(config) = op.get("config").and_then(Value::as_object) {
         for (key, value) in config {
             let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);

@@ -290,16 +290,13 @@ impl BrokerConfig {
     /// Translates a broker's properties to topic keys. Unrelated properties are ignored.
     pub(super) fn topic_settings(properties: &Settings) -> Result<Settings, ConfigError> {
         let mut config = BrokerConfig::default();
-        let mut keys = Vec::new();
         for &(key, synonyms) in SYNONYMS {
             let found = synonyms.iter().find_map(|&(name, unit)| Some((name, unit, properties.get(name)?)));
             if let Some((name, unit, value)) = found {
                 config.set_topic_default(key, name, unit, value.trim())?;
-                keys.push(key);
             }
         }
-        let mut settings = config.topic_defaults.settings();
-        settings.retain(|key, _| keys.contains(&key.as_str()));
+        let mut settings = config.topic_defaults.explicit_settings();
 
         for (key, name) in EXTRA_SYNONYMS {
             settings.extend(properties.get(name).map(|value| (key.to_owned(), value.trim().to_owned())));

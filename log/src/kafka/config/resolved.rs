@@ -20,8 +20,7 @@ pub(super) const COMPACTION_KEYS: [&str; 2] = ["min.compaction.lag.ms", "delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ConfigOrigin {
-    /// Kafka's built-in default, or no `retention.ms` limit with
-    /// [`keep_if_retention_unset`](crate::ConfigSources::keep_if_retention_unset).
+    /// Kafka's built-in default. That of `retention.ms` applies only to a broker's topic: any other has no limit.
     Default,
     /// The broker's `server.properties`.
     ServerProperties,
@@ -32,6 +31,8 @@ pub enum ConfigOrigin {
     ClusterBroker,
     /// A topic setting in the metadata log.
     ClusterTopic,
+    /// A setting that a [`Log`](crate::Log) without a data directory has saved in its folder.
+    Log,
     /// A setting passed when the topic was created or altered through this crate.
     Topic,
     /// The configuration passed to [`get_or_create`](crate::LogDir::get_or_create).
@@ -48,6 +49,7 @@ impl fmt::Display for ConfigOrigin {
             Self::Directory => "directory",
             Self::ClusterBroker => "metadata log (broker)",
             Self::ClusterTopic => "metadata log (topic)",
+            Self::Log => "log",
             Self::Topic => "topic",
             Self::Partition => "partition",
             Self::Override => "override",
@@ -67,17 +69,20 @@ pub struct ResolvedConfig {
     withheld: Option<String>,
 }
 
+/// Kafka's default of `retention.ms`.
+pub(super) const KAFKA_RETENTION_MS: i64 = 7 * 24 * 60 * 60 * 1000;
+
 /// The default of every topic key.
-pub(super) static KAFKA_DEFAULTS: std::sync::LazyLock<Settings> = std::sync::LazyLock::new(|| {
+pub(super) static DEFAULTS: std::sync::LazyLock<Settings> = std::sync::LazyLock::new(|| {
     let mut settings = LogConfig::default().settings();
     settings.extend(extra_keys::DEFAULTS.map(|(key, value)| (key.to_owned(), value.to_owned())));
     settings
 });
 
-/// The same defaults without a limit on the age of records.
-pub(super) static KEEPING_DEFAULTS: std::sync::LazyLock<Settings> = std::sync::LazyLock::new(|| {
-    let mut settings = KAFKA_DEFAULTS.clone();
-    settings.insert("retention.ms".to_owned(), "-1".to_owned());
+/// The defaults of a broker's topics, which also limit the age of records.
+pub(super) static BROKER_DEFAULTS: std::sync::LazyLock<Settings> = std::sync::LazyLock::new(|| {
+    let mut settings = DEFAULTS.clone();
+    settings.insert("retention.ms".to_owned(), KAFKA_RETENTION_MS.to_string());
     settings
 });
 
@@ -93,7 +98,7 @@ impl ResolvedConfig {
     pub(super) fn merge(layers: &[Layer<'_>]) -> Self {
         let mut resolved = ResolvedConfig {
             known: BTreeMap::new(),
-            effective: LogConfig::default(),
+            effective: LogConfig::default().without_unset(),
             record_size_max: RECORD_SIZE_MAX,
             missing: Vec::new(),
             rejected: Vec::new(),
@@ -102,9 +107,13 @@ impl ResolvedConfig {
         for &key in LogConfig::KEYS.iter().chain(LogConfig::EXTRA_KEYS) {
             let found = layers.iter().rev().find_map(|layer| Some((layer.settings.get(key)?, layer.origin)));
             let Some((value, origin)) = found else { continue };
-            let is_set = KAFKA_DEFAULTS.get(key) != Some(value);
+            // Most keys have the value that `effective` starts with, and need no parsing.
+            let changes_value = DEFAULTS.get(key) != Some(value);
             // A broker may accept values that this crate does not.
-            match is_set.then(|| resolved.effective.clone().with_pairs([(key, value.as_str())])).transpose() {
+            match changes_value
+                .then(|| resolved.effective.clone().with_pairs([(key, value.as_str())]))
+                .transpose()
+            {
                 Ok(Some(_)) if key == extra_keys::RECORD_SIZE => {
                     resolved.record_size_max = value.trim().parse().unwrap_or(RECORD_SIZE_MAX);
                 }
@@ -138,7 +147,7 @@ impl ResolvedConfig {
     /// Disables the cleanup that the caller has not configured. The values stay available for display.
     pub(super) fn withhold_cleanup(&mut self, cause: String) {
         let all = self.known.clone();
-        self.known.retain(|&key, (_, origin)| key == POLICY || *origin >= ConfigOrigin::Topic);
+        self.known.retain(|&key, (_, origin)| key == POLICY || *origin >= ConfigOrigin::Log);
         self.missing.clear();
         self.disable_unknown_cleanup();
 
@@ -164,7 +173,7 @@ impl ResolvedConfig {
         if effective.cleanup_policy.delete {
             missing.extend(RETENTION_KEYS.into_iter().filter(unknown));
         }
-        let requested_by_caller = origin >= ConfigOrigin::Topic;
+        let requested_by_caller = origin >= ConfigOrigin::Log;
         if effective.cleanup_policy.compact && !requested_by_caller && COMPACTION_KEYS.iter().any(unknown) {
             missing.extend(COMPACTION_KEYS.into_iter().filter(unknown));
             // The policy stays, so that appends still require keys.
@@ -237,12 +246,11 @@ impl ResolvedConfig {
                 self.missing.join(", ")
             ));
         }
-        for key in
-            self.effective.non_default_settings().keys().filter(|key| UNUSED_KEYS.contains(&key.as_str()))
+        for key in self.effective.explicit_settings().keys().filter(|key| UNUSED_KEYS.contains(&key.as_str()))
         {
             if self
                 .get(key)
-                .is_some_and(|(_, from)| from == ConfigOrigin::Directory || from >= ConfigOrigin::Topic)
+                .is_some_and(|(_, from)| from == ConfigOrigin::Directory || from >= ConfigOrigin::Log)
             {
                 warnings.push(format!("{key} has no effect: kseg has no replication or remote storage"));
             }
@@ -264,12 +272,10 @@ impl LogConfig {
         order::collect_map(self.to_pairs().into_iter().map(|(key, value)| (key.to_owned(), value)))
     }
 
-    /// Returns the settings that differ from Kafka's defaults. The others may simply not have been specified.
-    ///
-    /// Omits `remote.storage.enable`, which only a broker can set.
-    pub(crate) fn non_default_settings(&self) -> Settings {
+    /// Returns the keys that the caller has set, except `remote.storage.enable`, which only a broker can set.
+    pub(crate) fn explicit_settings(&self) -> Settings {
         let mut settings = self.settings();
-        settings.retain(|key, value| key != TIERED && KAFKA_DEFAULTS.get(key) != Some(value));
+        settings.retain(|key, _| key != TIERED && self.is_set(key));
         settings
     }
 }

@@ -7,13 +7,14 @@ use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Kind};
 
 use super::folder_ids::{FolderIds, IdOwners};
+use super::folder_settings::{self, FolderSettings};
 use super::folders::{folder_id, new_topics};
-use super::resolved::{KAFKA_DEFAULTS, KEEPING_DEFAULTS, Layer, POLICY, Settings, TIERED, pairs};
-use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig, protective_settings};
+use super::resolved::{BROKER_DEFAULTS, DEFAULTS, Layer, POLICY, Settings, TIERED, pairs};
+use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig};
 use super::saved_change::SavedChange;
 use super::sources::{BrokerSources, has_broker_files};
 use super::tiering::{Evidence, log_starts};
-use super::{ConfigOrigin, ConfigSources, LogConfig, RECORD_SIZE_MAX, ResolvedConfig, seal};
+use super::{ConfigOrigin, ConfigSources, LogConfig, RECORD_SIZE_MAX, ResolvedConfig};
 use crate::error::{ConfigError, Error, Result};
 use crate::kafka::config::topic_changes::{ChangeLog, REWRITE_MAX};
 use crate::kafka::config::topics_file::{TOPICS, Topic, Topics};
@@ -53,13 +54,21 @@ pub struct ConfigResolver {
     /// Defaults passed by the caller since the directory was opened.
     defaults: Settings,
     overrides: Settings,
-    /// See [`ConfigSources::keep_if_retention_unset`].
-    keep_if_retention_unset: bool,
+    /// The settings that logs have saved in their own folders.
+    folder_settings: BTreeMap<TopicPartition, Settings>,
     folder_ids: FolderIds,
     /// The topics that may have folders which `folder_ids` lacks: future logs, or those of a failed creation.
     pub(crate) untracked_topics: BTreeSet<String>,
     /// The topics with unknown settings whose files show tiered storage.
     seemingly_tiered: BTreeSet<String>,
+}
+
+/// The configuration of a log without a data directory.
+pub(crate) struct SingleLog {
+    pub(crate) config: LogConfig,
+    pub(crate) record_size_max: usize,
+    /// The settings to save in its folder, unless that is a broker's.
+    pub(crate) settings: Option<FolderSettings>,
 }
 
 impl ConfigResolver {
@@ -126,9 +135,9 @@ impl ConfigResolver {
             undo_saved: SavedChange::default(),
             has_shared_values: false,
             broker: BrokerSources::read(backend, dir, sources)?,
-            defaults: defaults.non_default_settings(),
+            defaults: defaults.explicit_settings(),
             overrides: sources.overrides.clone(),
-            keep_if_retention_unset: sources.keep_if_retention_unset,
+            folder_settings: BTreeMap::new(),
             folder_ids: FolderIds::default(),
             untracked_topics: BTreeSet::new(),
             seemingly_tiered: BTreeSet::new(),
@@ -140,26 +149,41 @@ impl ConfigResolver {
             if check_topic_name(&partition.topic).is_err() {
                 continue;
             }
-            if let id @ Some(_) =
-                known_id(&partition).filter(|&id| resolver.listed_id(&partition.topic) == Some(id))
-            {
-                resolver.set_folder_id(&partition, id);
+
+            let folder = dir.join(&entry.name);
+            let known = known_id(&partition).filter(|&id| resolver.listed_id(&partition.topic) == Some(id));
+            if known.is_none() || resolver.saved.has_folder_settings {
+                resolver.read_folder_settings(backend, &folder, &partition);
+            }
+            if known.is_some() {
+                resolver.set_folder_id(&partition, known);
                 continue;
             }
 
-            let id = folder_id(backend, &dir.join(&entry.name))?;
+            let id = folder_id(backend, &folder)?;
             let is_own = resolver.listed_id(&partition.topic).is_some()
                 || resolver.saved.replicated_topics.contains_key(&partition.topic);
             resolver.broker.present |= partition.is_internal() && id.is_some() && !is_own;
             resolver.set_folder_id(&partition, id);
         }
         resolver.find_tiered(backend, dir);
-
-        if resolver.saved.is_absent && !resolver.broker.present && seal::read(backend, dir)?.is_some() {
-            // A store has saved this default. Without it, other tools would delete records after Kafka's seven days.
-            resolver.saved.defaults.insert("retention.ms".to_owned(), "-1".to_owned());
-        }
         Ok(resolver)
+    }
+
+    /// Reads the settings that a log has saved in `folder`. If they are unreadable, nothing removes its records.
+    fn read_folder_settings(&mut self, backend: &dyn Backend, folder: &Path, partition: &TopicPartition) {
+        // A broker's settings replace those from before it adopted the directory.
+        if self.broker.present {
+            return;
+        }
+
+        let settings = folder_settings::read(backend, folder).unwrap_or_else(|error| {
+            self.broker.warnings.push(format!("the settings of {partition} are unknown: {error}"));
+            Settings::from([(POLICY.to_owned(), String::new())])
+        });
+        if !settings.is_empty() {
+            self.folder_settings.insert(partition.clone(), settings);
+        }
     }
 
     fn find_tiered(&mut self, backend: &dyn Backend, dir: &Path) {
@@ -202,29 +226,39 @@ impl ConfigResolver {
                 .remote_storage_enable)
     }
 
-    /// Returns the configuration and the record size limit for a log that is opened without its data directory.
+    /// Returns the configuration of a log that is opened without its data directory.
     ///
-    /// Values of `config` that differ from Kafka's defaults take precedence over the directory's configuration.
+    /// The keys that `config` sets take precedence over those of the directory and of the log's folder.
     pub(crate) fn for_single_log(
         backend: &dyn Backend,
         folder: &Path,
         partition: &TopicPartition,
-        config: LogConfig,
-    ) -> Result<(LogConfig, usize)> {
+        config: &LogConfig,
+    ) -> Result<SingleLog> {
         let dir = data_dir(folder);
-        let mut managed = has_broker_files(backend, dir)?;
+        let is_brokers = has_broker_files(backend, dir)?;
+        let settings = if is_brokers { None } else { Some(FolderSettings::load(backend, folder, config)?) };
+        let own = settings.as_ref().map(FolderSettings::current).cloned().unwrap_or_default();
+
+        let mut managed = is_brokers;
         for path in [folder.join(PartitionMetadata::FILE_NAME), dir.join(TOPICS), dir.join(CONFIG_FILE)] {
             managed |= backend.names().stat(&path)?.is_some();
         }
         if !managed {
-            return Ok((config, RECORD_SIZE_MAX));
+            let config = config.clone().with_pairs(pairs(&own))?;
+            return Ok(SingleLog { config, record_size_max: RECORD_SIZE_MAX, settings });
         }
-        let sources = ConfigSources { overrides: config.non_default_settings(), ..ConfigSources::default() };
-        let resolved = Self::read(backend, dir, &sources)?.partition(partition);
+
+        let sources = ConfigSources { overrides: config.explicit_settings(), ..ConfigSources::default() };
+        let mut resolver = Self::read(backend, dir, &sources)?;
+        resolver.folder_settings.insert(partition.clone(), own);
+
+        let resolved = resolver.partition(partition);
         for warning in resolved.warnings() {
             tracing::warn!(dir = %folder.display(), "{warning}");
         }
-        Ok((resolved.effective().clone(), resolved.record_size_max))
+        let config = resolved.effective().clone();
+        Ok(SingleLog { config, record_size_max: resolved.record_size_max, settings })
     }
 
     /// Returns whether the directory has a broker's files, or holds only a broker's topics.
@@ -265,21 +299,32 @@ impl ConfigResolver {
         &self.broker.warnings
     }
 
-    /// Returns the configuration of a topic, without the settings of single partitions.
+    /// Returns the configuration of a topic, without the settings in which its partitions differ.
     pub fn topic(&self, topic: &str) -> ResolvedConfig {
-        self.resolve(topic, self.topic_state(topic).as_ref(), None)
+        self.resolve(topic, self.topic_state(topic).as_ref(), self.shared_folder_settings(topic), None)
+    }
+
+    /// Returns the settings that every folder of `topic` has saved, if they are the same.
+    fn shared_folder_settings(&self, topic: &str) -> Option<&Settings> {
+        let of_folder = |index| self.folder_settings.get(&TopicPartition::new(topic, index));
+        let mut all = self.folder_ids.indexes_of(topic).map(of_folder);
+
+        let first = all.next()??;
+        all.all(|settings| settings == Some(first)).then_some(first)
     }
 
     /// Returns the configuration of a partition.
     pub fn partition(&self, partition: &TopicPartition) -> ResolvedConfig {
         let entry = self.saved.partitions.get(&partition.to_string());
-        self.resolve(&partition.topic, self.partition_state(partition).as_ref(), entry)
+        let folder = self.folder_settings.get(partition);
+        self.resolve(&partition.topic, self.partition_state(partition).as_ref(), folder, entry)
     }
 
     fn resolve(
         &self,
         topic: &str,
         broker: Option<&BrokerState>,
+        folder: Option<&Settings>,
         partition: Option<&Entry>,
     ) -> ResolvedConfig {
         let local = broker.is_none();
@@ -287,18 +332,12 @@ impl ConfigResolver {
         let cluster_broker = self.broker.dynamic_defaults.as_ref().filter(|_| !local);
         let defaults_known = local || (cluster_topic.is_some() && cluster_broker.is_some());
         let server = self.broker.static_defaults.as_ref();
-        let keeps = self.keep_if_retention_unset && !self.broker.present && (local || !self.is_broker_dir());
-        let built_in = if keeps { &*KEEPING_DEFAULTS } else { &*KAFKA_DEFAULTS };
+        let built_in = if !local && self.is_broker_dir() { &*BROKER_DEFAULTS } else { &*DEFAULTS };
+        let folder = folder.filter(|_| !self.broker.present && cluster_topic.is_none());
         let own = self.topic_settings(topic, broker);
         let partition = partition.map(|entry| {
-            // The keys that a `LogConfig` lacks follow the topic.
-            let mut base = LogConfig::default().settings();
-            if local {
-                // A value left at Kafka's default must not shorten the topic's retention.
-                let protective = protective_settings(self.resolve(topic, None, None).effective());
-                base.retain(|key, _| !protective.contains_key(key));
-            }
-            entry.settings(base, broker)
+            let local_topic = local.then(|| self.resolve(topic, None, folder, None));
+            entry.partition_settings(local_topic.as_ref().map(ResolvedConfig::effective), broker)
         });
         let sources = [
             (Some(built_in), ConfigOrigin::Default, local || (defaults_known && server.is_some())),
@@ -307,6 +346,7 @@ impl ConfigResolver {
             (Some(&self.defaults), ConfigOrigin::Directory, defaults_known),
             (cluster_broker, ConfigOrigin::ClusterBroker, defaults_known),
             (cluster_topic, ConfigOrigin::ClusterTopic, true),
+            (folder, ConfigOrigin::Log, true),
             (Some(&own), ConfigOrigin::Topic, true),
             (partition.as_ref(), ConfigOrigin::Partition, true),
             (Some(&self.overrides), ConfigOrigin::Override, true),
@@ -529,6 +569,7 @@ impl ConfigResolver {
     pub(crate) fn remove_folder(&mut self, partition: &TopicPartition) {
         let had_folders = self.folder_ids.has_topic(&partition.topic);
         self.folder_ids.remove(partition);
+        self.folder_settings.remove(partition);
         if had_folders && !self.folder_ids.has_topic(&partition.topic) {
             self.seemingly_tiered.remove(&partition.topic);
         }
@@ -564,9 +605,9 @@ impl ConfigResolver {
         self.has_shared_values |= self.saved.len() + self.saved.defaults.len() > before;
     }
 
-    /// Applies the values of `config` that differ from Kafka's defaults as directory defaults.
+    /// Applies the keys that `config` sets as directory defaults.
     pub(crate) fn add_defaults(&mut self, config: &LogConfig) -> Result<()> {
-        let added = config.non_default_settings();
+        let added = config.explicit_settings();
         LogConfig::from_pairs(pairs(&self.defaults).chain(pairs(&added)))?;
         self.defaults.extend(added);
         Ok(())
@@ -577,11 +618,8 @@ impl ConfigResolver {
 impl ConfigResolver {
     pub(crate) fn save_defaults(&mut self) {
         if !self.is_broker_dir() {
-            let kafka = LogConfig::default().settings();
-            let layers = [&kafka, &self.saved.defaults, &self.defaults]
-                .map(|settings| Layer { settings, origin: Some(ConfigOrigin::Directory) });
-            let merged = ResolvedConfig::merge(&layers);
-            self.saved.set_defaults(merged.effective());
+            self.saved.update_defaults(&self.defaults);
+            self.saved.has_folder_settings = !self.folder_settings.is_empty();
         }
     }
 
@@ -608,8 +646,14 @@ impl ConfigResolver {
     /// Returns the saved entries that follow a partition to another directory.
     pub(crate) fn saved_for_move(&self, partition: &TopicPartition) -> SavedConfig {
         let mut moved = SavedConfig::default();
-        let entry = self.saved.partitions.get_key_value(&partition.to_string());
-        moved.partitions.extend(entry.map(|(folder, entry)| (folder.clone(), entry.clone())));
+        let entry = self.saved.partitions.get(&partition.to_string()).cloned().or_else(|| {
+            // The new folder does not get the file, so its settings become the partition's.
+            let mut settings = self.folder_settings.get(partition)?.clone();
+            let topic = self.topic_settings(&partition.topic, None);
+            settings.retain(|key, _| !topic.contains_key(key));
+            Some(Entry::with_only(settings))
+        });
+        moved.partitions.extend(entry.map(|entry| (partition.to_string(), entry)));
 
         let id = self.saved.replicated_topics.get(&partition.topic);
         moved.replicated_topics.extend(id.map(|id| (partition.topic.clone(), id.clone())));

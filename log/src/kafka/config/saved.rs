@@ -11,7 +11,7 @@ use kseg_io_backends::Backend;
 use serde::{Deserialize, Serialize};
 
 use super::LogConfig;
-use super::resolved::{COMPACTION_KEYS, POLICY, RETENTION_KEYS, Settings, pairs};
+use super::resolved::{COMPACTION_KEYS, KAFKA_RETENTION_MS, POLICY, RETENTION_KEYS, Settings, pairs};
 use super::topic_changes::{ChangeLog, TOPIC_CHANGES};
 use crate::error::{Error, Result};
 use crate::own_files;
@@ -25,10 +25,10 @@ const VERSION: u32 = 1;
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct SavedConfig {
     version: u32,
-    /// Whether the file did not exist, and no defaults have been set since.
-    #[serde(skip)]
-    pub(crate) is_absent: bool,
-    /// Directory defaults that keep data longer than Kafka's defaults do.
+    /// Whether a partition's folder had [settings of its own](super::folder_settings) at the last open.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_folder_settings: bool,
+    /// Directory defaults that protect records.
     pub(crate) defaults: Settings,
     /// Topics created in a broker's directory, with their ids. The cluster has no configuration for them.
     pub(super) local_topics: BTreeMap<String, String>,
@@ -46,7 +46,7 @@ pub(crate) struct SavedConfig {
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Entry {
     pub(super) config: Settings,
-    /// For a partition, the keys that follow the topic. Other keys absent from `config` have Kafka's defaults.
+    /// For a partition, the keys that follow the topic. See [`Entry::partition_settings`] for the others.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) inherited: BTreeSet<String>,
     /// `None` if the topic did not belong to a broker when the entry was saved.
@@ -66,22 +66,47 @@ pub(super) struct BrokerState {
 impl Entry {
     /// Creates the entry for a partition's configuration.
     ///
-    /// A `LogConfig` has a value for every key. For a broker's topic, cleanup settings that the caller left at their
-    /// defaults are not treated as a request to delete.
+    /// The retention limits follow the topic unless they are set. In a broker's topic, the other cleanup settings do too.
     pub(super) fn for_partition(config: &LogConfig, broker: Option<BrokerState>) -> Entry {
-        let config = config.non_default_settings();
-        let mut inherited = BTreeSet::new();
+        let config = config.explicit_settings();
+        let mut keys = RETENTION_KEYS.to_vec();
         if let Some(state) = &broker {
             let has_policy = state.config.as_ref().is_some_and(|config| config.contains_key(POLICY));
             let sets_limit =
                 RETENTION_KEYS.iter().any(|&key| config.get(key).is_some_and(|v| !v.starts_with('-')));
-            let keys = RETENTION_KEYS
-                .into_iter()
-                .chain(COMPACTION_KEYS)
-                .chain((has_policy || !sets_limit).then_some(POLICY));
-            inherited.extend(keys.filter(|&key| !config.contains_key(key)).map(str::to_owned));
+            keys.extend(COMPACTION_KEYS);
+            keys.extend((has_policy || !sets_limit).then_some(POLICY));
         }
+
+        let inherited =
+            keys.into_iter().filter(|&key| !config.contains_key(key)).map(str::to_owned).collect();
         Entry { config, inherited, broker }
+    }
+
+    /// Creates the entry of a partition that has the settings `config`, and otherwise follows its topic.
+    pub(super) fn with_only(config: Settings) -> Entry {
+        let others = LogConfig::KEYS.iter().filter(|&&key| !config.contains_key(key));
+        let inherited = others.map(|&key| key.to_owned()).collect();
+        Entry { config, inherited, broker: None }
+    }
+
+    /// Returns the settings of a partition. `local_topic` is its topic's configuration, unless that is a broker's.
+    ///
+    /// A key that is neither set nor inherited has its default, unless the topic's value keeps records longer.
+    pub(super) fn partition_settings(
+        &self,
+        local_topic: Option<&LogConfig>,
+        now: Option<&BrokerState>,
+    ) -> Settings {
+        let mut base = LogConfig::default().settings();
+        if let Some(topic) = local_topic {
+            base.retain(|key, _| !is_protective(key, topic));
+            // Earlier releases did not list this key as inherited, and followed only a limit above Kafka's.
+            if topic.retention_ms > KAFKA_RETENTION_MS {
+                base.remove("retention.ms");
+            }
+        }
+        self.settings(base, now)
     }
 
     /// Returns the entry's settings on top of `base`, without those that the cluster has superseded.
@@ -104,7 +129,7 @@ impl Default for SavedConfig {
     fn default() -> Self {
         SavedConfig {
             version: VERSION,
-            is_absent: false,
+            has_folder_settings: false,
             defaults: Settings::new(),
             local_topics: BTreeMap::new(),
             replicated_topics: BTreeMap::new(),
@@ -141,7 +166,7 @@ impl SavedConfig {
     pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<Self> {
         let path = dir.join(CONFIG_FILE);
         let Some(bytes) = backend.names().read(&path, SIZE_MAX)? else {
-            return Ok(Self { is_absent: true, ..Self::default() });
+            return Ok(Self::default());
         };
         let invalid = |what| Error::Topics { path: path.clone(), what };
         let saved: Self = serde_json::from_slice(&bytes).map_err(|error| {
@@ -196,28 +221,33 @@ impl SavedConfig {
         self.broker_topics.clone_from(&other.broker_topics);
     }
 
-    /// Records the defaults that protect data. A shorter retention is not saved, because it would keep deleting
-    /// after the caller stopped passing it.
-    pub(super) fn set_defaults(&mut self, config: &LogConfig) {
-        let mut config = config.clone();
-        // Compaction removes records too, so only the absence of retention is saved.
-        config.cleanup_policy.compact = false;
-        self.defaults = protective_settings(&config);
-        // Defaults that were only presumed must differ from these, so that the file is written.
-        self.is_absent &= self.defaults.is_empty();
+    /// Replaces the saved defaults for which the caller has `passed` another value.
+    ///
+    /// Only values that protect records are saved. A limit would keep deleting after the caller stopped passing it.
+    pub(super) fn update_defaults(&mut self, passed: &Settings) {
+        for (key, value) in passed {
+            if self.defaults.get(key) == Some(value) {
+                continue;
+            }
+            self.defaults.remove(key);
+
+            let Ok(config) = LogConfig::from_pairs([(key.as_str(), value.as_str())]) else { continue };
+            if is_protective(key, &config) {
+                // Compaction removes records too, so only the absence of retention is saved.
+                let value = if key == POLICY { "" } else { value };
+                self.defaults.insert(key.clone(), value.to_owned());
+            }
+        }
     }
 }
 
-/// Returns the settings of `config` that keep data longer than Kafka's defaults.
-pub(super) fn protective_settings(config: &LogConfig) -> Settings {
-    let kafka = LogConfig::default();
-    let mut settings = config.non_default_settings();
-    settings.retain(|key, _| match key.as_str() {
+/// Returns whether the value of `key` in `config` protects records from retention or compaction.
+fn is_protective(key: &str, config: &LogConfig) -> bool {
+    match key {
         POLICY => !config.cleanup_policy.delete,
-        "retention.ms" => config.retention_age_ms_max().is_none_or(|ms| ms > kafka.retention_ms),
-        "delete.retention.ms" => config.delete_retention_ms > kafka.delete_retention_ms,
-        "min.compaction.lag.ms" => true,
+        "retention.ms" => config.retention_age_ms_max().is_none(),
+        "delete.retention.ms" => config.delete_retention_ms > LogConfig::default().delete_retention_ms,
+        "min.compaction.lag.ms" => config.min_compaction_lag_ms > 0,
         _ => false,
-    });
-    settings
+    }
 }

@@ -7,24 +7,8 @@
 //!
 //! The seal also reveals a manifest that is missing, or older than the store. Only a store has a seal.
 
-use std::path::Path;
-
-use kseg_format::CleanShutdown;
-use kseg_io_backends::Backend;
-
 use super::hidden_encodings::seal_in_marker;
 use super::topic_changes::ChangeLog;
-use crate::error::Result;
-
-const MARKER_SIZE_MAX: u64 = 64 << 10;
-
-/// Returns the seal of the data directory `root`, if it has one.
-pub(crate) fn read(backend: &dyn Backend, root: &Path) -> Result<Option<u64>> {
-    let marker = backend.names().read(&root.join(CleanShutdown::FILE_NAME), MARKER_SIZE_MAX)?;
-    let changes =
-        backend.names().read(&root.join(crate::own_files::TOPIC_CHANGES), super::topics_file::SIZE_MAX)?;
-    Ok(parse(marker.as_deref(), &changes.unwrap_or_default()))
-}
 
 /// Returns the seal in the clean shutdown marker or, if there is no marker, in `kseg-topics.changes`.
 pub(crate) fn parse(marker: Option<&[u8]>, changes: &[u8]) -> Option<u64> {

@@ -25,11 +25,6 @@ pub struct ConfigSources {
     pub server_properties: Option<PathBuf>,
     /// Topic settings that apply to every topic, take precedence over all other sources and are never saved.
     pub overrides: BTreeMap<String, String>,
-    /// Whether records are kept without a time limit if no source sets `retention.ms`, as in a store. A broker's directory
-    /// always has Kafka's default of seven days. It is never saved. Default: `false`.
-    ///
-    /// Set it in a program that maintains the directories of other programs, whose defaults it cannot know.
-    pub keep_if_retention_unset: bool,
 }
 
 impl ConfigSources {

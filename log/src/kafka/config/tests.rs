@@ -8,7 +8,7 @@ fn with(key: &str, value: &str) -> Result<LogConfig, ConfigError> {
 }
 
 #[test]
-fn empty_config_has_kafkas_defaults() {
+fn empty_config_has_kafkas_defaults_without_a_retention_time() {
     let config = LogConfig::from_pairs([]).unwrap();
     assert_eq!(config, LogConfig::default());
     assert_eq!(config.segment_bytes, 1_073_741_824);
@@ -17,7 +17,26 @@ fn empty_config_has_kafkas_defaults() {
     assert_eq!(config.segment_index_bytes, 10_485_760);
     assert_eq!(config.delete_retention_ms, 86_400_000);
     assert_eq!(config.cleanup_policy, CleanupPolicy::DELETE);
+    assert_eq!(config.retention_age_ms_max(), None);
+    assert_eq!(BrokerConfig::default().topic_defaults.retention_age_ms_max(), None);
+    assert!(config.explicit_settings().is_empty());
     config.validate().unwrap();
+}
+
+#[test]
+fn key_that_is_named_is_set_even_at_its_default() {
+    for (key, value) in LogConfig::default().to_pairs() {
+        let set = with(key, &value).unwrap().explicit_settings();
+        let expected = (key != "remote.storage.enable").then_some((key.to_owned(), value));
+        assert_eq!(set, expected.into_iter().collect());
+    }
+}
+
+#[test]
+fn assigned_field_sets_its_key() {
+    let config = LogConfig { retention_ms: -1, retention_bytes: -1, segment_ms: 5, ..LogConfig::default() };
+    let keys: Vec<_> = config.explicit_settings().into_keys().collect();
+    assert_eq!(keys, ["retention.bytes", "retention.ms", "segment.ms"]);
 }
 
 #[test]

@@ -66,7 +66,7 @@ impl Topic {
     /// [`Error::Config`] if the resulting configuration is invalid.
     pub fn log_config(&self, defaults: &LogConfig) -> Result<LogConfig> {
         let pairs = self.config.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        Ok(defaults.clone().with_pairs(pairs)?)
+        Ok(defaults.clone().with_pairs(pairs)?.without_unset())
     }
 
     /// Applies `set` and then removes the keys in `unset`. Fails if such a key is not set or the result is

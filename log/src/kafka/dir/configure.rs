@@ -1,5 +1,6 @@
 //! Saving configuration changes and applying them to the open logs of a directory.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kseg_format::TopicPartition;
@@ -51,16 +52,18 @@ impl DirInner {
     ) -> Result<T> {
         let _call = self.serve()?;
         let mut config = self.config.lock();
-        let (defaults, is_absent) = (config.saved.defaults.clone(), config.saved.is_absent);
+        let (defaults, had_folder_settings) =
+            (config.saved.defaults.clone(), config.saved.has_folder_settings);
 
         let result = change(&mut config).and_then(|value| {
-            let has_new_defaults = config.saved.defaults != defaults || config.saved.is_absent != is_absent;
+            let has_new_defaults =
+                config.saved.defaults != defaults || config.saved.has_folder_settings != had_folder_settings;
             let has_new_entries = !config.undo_saved.is_empty();
             if !has_new_defaults && !has_new_entries {
                 self.write_topics(&mut config)?;
             } else if has_new_defaults || !self.log_entries(&mut config)? {
                 let mut before = config.saved.clone();
-                (before.defaults, before.is_absent) = (defaults.clone(), is_absent);
+                (before.defaults, before.has_folder_settings) = (defaults.clone(), had_folder_settings);
                 config.undo_saved.clone().apply_to(&mut before);
                 self.rewrite_saved(&mut config, before)?;
             }
@@ -74,7 +77,7 @@ impl DirInner {
                 config.replace_topic(&name, topic);
             }
             undo_saved.apply_to(&mut config.saved);
-            (config.saved.defaults, config.saved.is_absent) = (defaults, is_absent);
+            (config.saved.defaults, config.saved.has_folder_settings) = (defaults, had_folder_settings);
         }
         result
     }
@@ -242,7 +245,7 @@ impl DirInner {
 
     /// Applies and saves directory defaults. Values set with [`Log::update_config`] are kept.
     pub(super) fn add_defaults(&self, defaults: &LogConfig) -> Result<()> {
-        if *defaults == LogConfig::default() {
+        if defaults.explicit_settings().is_empty() {
             return Ok(());
         }
         let mut changed: Vec<(TopicPartition, Arc<LogConfig>, Arc<Log>)> = Vec::new();
@@ -252,9 +255,7 @@ impl DirInner {
             resolver.add_defaults(defaults)?;
             for (partition, log) in self.open_logs() {
                 let before = log.config();
-                let resolved = previous.partition(&partition).effective().settings();
-                let mut own = before.settings();
-                own.retain(|key, value| resolved.get(key) != Some(value));
+                let own = changed_by_caller(&before, previous.partition(&partition).effective());
                 let config = self.resolve(&resolver, &partition).effective().clone();
                 log.update_config(config.with_pairs(pairs(&own))?)?;
                 changed.push((partition, before, log));
@@ -265,4 +266,12 @@ impl DirInner {
         }
         self.save_config(ConfigResolver::save_defaults)
     }
+}
+
+/// Returns the settings in `current` that a caller has changed or set since the log was given `resolved`.
+fn changed_by_caller(current: &LogConfig, resolved: &LogConfig) -> BTreeMap<String, String> {
+    let given = resolved.settings();
+    let mut own = current.settings();
+    own.retain(|key, value| given.get(key) != Some(value) || (current.is_set(key) && !resolved.is_set(key)));
+    own
 }

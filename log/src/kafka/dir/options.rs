@@ -22,8 +22,8 @@ pub struct LogDirOptions {
     pub backend: Arc<dyn Backend>,
     /// Defaults for all topics. They never enable cleanup of a broker's topic whose own settings are unknown.
     ///
-    /// In a standalone directory, values that keep data longer than Kafka's defaults are saved. They apply until another
-    /// non-default value is passed or [`LogDir::clear_saved_config`](crate::LogDir::clear_saved_config) is
+    /// A standalone directory saves the values that protect records, but no retention limit. They apply until the key is
+    /// [set](LogConfig#keys-that-are-set) again or [`LogDir::clear_saved_config`](crate::LogDir::clear_saved_config) is
     /// called.
     pub config: LogConfig,
     /// The source of the current time.

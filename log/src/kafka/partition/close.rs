@@ -65,6 +65,7 @@ impl Log {
             let mut first = self.inner.take_closing_snapshot(writer, unsynced.as_deref_mut());
             first = first.and(self.inner.settle_swap());
             first = first.and(self.inner.write_new_epochs());
+            first = first.and(self.save_settings());
             // The flush after a roll or a recovery may not have run yet.
             let (segments, durable) = (self.inner.segments(), self.inner.marks().durable);
             if let Some(active) = segments.active().map(|s| s.base_offset()).filter(|&base| base >= durable) {

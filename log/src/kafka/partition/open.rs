@@ -57,6 +57,7 @@ use tracing::info;
 
 use crate::embedded::hooks;
 use crate::error::{Error, Result, refuse_newer};
+use crate::kafka::config::folder_settings::FolderSettings;
 use crate::kafka::config::{ConfigResolver, LogConfig, RECORD_SIZE_MAX};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
@@ -100,8 +101,8 @@ pub struct OpenOptions {
     pub backend: Arc<dyn Backend>,
     /// The topic's configuration.
     ///
-    /// If the parent folder has saved settings for the topic, as a store's or a broker's does, they replace the values that equal
-    /// Kafka's defaults. [`Log::config`] returns the result.
+    /// The log saves the [keys that are set](LogConfig#keys-that-are-set) in its folder. The other keys have the values from earlier
+    /// opens, or those of the topic if the parent folder is a data directory. [`Log::config`] returns the result.
     pub config: LogConfig,
     /// Whether recovery may be skipped. The open only skips it if the log's checkpoint confirms a clean close. Set this to
     /// `false` to check every batch from `recovery_point` on in any case. Default: `true`.
@@ -255,7 +256,8 @@ impl Log {
         let start_file = StartFile::read(&*options.backend, dir)?;
         let is_start_unsynced = !options.clean && start_file.offset() > Some(options.log_start_offset);
         options.log_start_offset = options.log_start_offset.max(start_file.offset().unwrap_or(Offset::ZERO));
-        let (checkpoint, record_size_max) = apply_stored(dir, &partition, owner, &mut options, &mut report)?;
+        let (checkpoint, record_size_max, settings) =
+            apply_stored(dir, &partition, owner, &mut options, &mut report)?;
         let is_damage = shared.as_ref().is_some_and(|dir| dir.settings.rules.invalid_epochs_are_damage);
         let epochs = read_epochs(&*options.backend, dir).map_err(|error| match error {
             Error::InvalidArgument { what } if is_damage => {
@@ -299,11 +301,14 @@ impl Log {
             "log loaded"
         );
 
-        let mut log = Log { _flush_task: inner.group_commit.task_guard(), inner, report, resumed_at };
+        let settings = settings.map(Mutex::new);
+        let mut log =
+            Log { _flush_task: inner.group_commit.task_guard(), inner, report, resumed_at, settings };
         if is_start_unsynced {
             log.inner.persist_start_file().inspect_err(|_| log.abandon())?;
         }
         hooks::after_load(&mut log, mode).inspect_err(|_| log.abandon())?;
+        log.save_settings().inspect_err(|_| log.abandon())?;
         log.inner.active()?.suspend();
         log.inner.expire_producers_every(producer_expiration_check_ms);
         log.inner.start_flush_timer();
@@ -364,20 +369,23 @@ fn prepare_folder(backend: &dyn Backend, dir: &Path, owner: Owner) -> Result<()>
     Ok(())
 }
 
-/// Applies the stored settings and offsets to `options`. Returns the log's own checkpoint and its limit for a record.
+/// Applies the stored settings and offsets to `options`. Returns the log's own checkpoint, its limit for a record
+/// and the settings that it must save.
 fn apply_stored(
     dir: &Path,
     partition: &TopicPartition,
     owner: Owner,
     options: &mut OpenOptions,
     report: &mut LoadReport,
-) -> Result<(Option<Checkpoint>, usize)> {
+) -> Result<(Option<Checkpoint>, usize, Option<FolderSettings>)> {
     let mut tiered = options.config.remote_storage_enable;
     let mut record_size_max = RECORD_SIZE_MAX;
+    let mut settings = None;
     let checkpoint = match owner {
         Owner::Log => {
-            (options.config, record_size_max) =
-                ConfigResolver::for_single_log(&*options.backend, dir, partition, options.config.clone())?;
+            let single = ConfigResolver::for_single_log(&*options.backend, dir, partition, &options.config)?;
+            (options.config, record_size_max, settings) =
+                (single.config, single.record_size_max, single.settings);
             checkpoint::remove_parent_marker(&*options.backend, dir, report)?;
             Some(Checkpoint::load(dir, partition, options)?)
         }
@@ -390,7 +398,7 @@ fn apply_stored(
     if tiered {
         options.config.set_tiered();
     }
-    Ok((checkpoint, record_size_max))
+    Ok((checkpoint, record_size_max, settings))
 }
 
 /// The locks of a partition folder, and the contents of its small files.
@@ -439,7 +447,7 @@ impl Inner {
             producer_expiration_ms: options.producer_expiration_ms,
             batch_size_max: AtomicU64::new(batch_size_max(&options.config)),
             record_size_max: AtomicU64::new(record_size_max as u64),
-            config: Versioned::new(Arc::new(options.config)),
+            config: Versioned::new(Arc::new(options.config.without_unset())),
             marks: Versioned::new(Marks {
                 log_start: options.log_start_offset,
                 deleted_before: Offset::ZERO,
