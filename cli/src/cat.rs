@@ -18,6 +18,7 @@ use kseg_log::{DirKind, ReadWarning};
 
 use crate::archive::as_url;
 use crate::error::{Error, Result};
+use crate::losses;
 use crate::read::open_log;
 use crate::target::{Partition, Target, is_marked, partitions_of};
 use crate::time;
@@ -158,12 +159,13 @@ pub(crate) fn run(args: &CatArgs) -> Result<bool> {
         if args.topic.is_empty() { Target::resolve(&args.path).ok() } else { Some(select_topics(args)?) };
     let mut out = Output::new(args);
     let complete = match target {
-        Some(Target::DataDir { partitions, .. })
+        Some(ref target @ Target::DataDir { ref partitions, .. })
             if !args.topic.is_empty()
                 || (is_marked(&args.path) && !partitions.is_empty())
                 || open_log(&args.path).is_err() =>
         {
-            print_all(args, &partitions, &mut out)
+            print_all(args, partitions, &mut out)
+                .and_then(|complete| Ok(complete && losses::report(target, &args.topic)?))
         }
         // Opening the path reports why it is unusable.
         _ => print_log(args, &args.path, None, &mut out),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::Offset;
 use kseg_log::repair::{Plan, Step, StepKind};
-use kseg_log::{CutReason, Log, LogReader, ReadEvent, ReadWarning};
+use kseg_log::{CutReason, Log, ReadWarning};
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use crate::data_dir::Access;
@@ -24,6 +24,8 @@ pub(crate) enum Kind {
     Retention,
     /// Records are missing from the disk.
     Missing,
+    /// Offsets are missing, and the files do not show whether they were removed on purpose.
+    UnexplainedGap,
     /// A change that loses no records, such as a rebuilt index or a roll.
     Maintenance,
     /// An inconsistency that was left as it is.
@@ -51,9 +53,15 @@ impl Change {
         Change { from: Some(from), to, ..self }
     }
 
+    /// Returns whether records are known to be lost.
+    pub(crate) fn is_loss(&self) -> bool {
+        self.kind == Kind::Missing
+    }
+
     /// Returns one line of text. Changes made under [`Access::ReadOnly`] never reach the disk and are marked as a dry run.
     pub(crate) fn text(&self, access: Access) -> String {
-        let simulated = access == Access::ReadOnly && !matches!(self.kind, Kind::Missing | Kind::Warning);
+        let simulated = access == Access::ReadOnly
+            && !matches!(self.kind, Kind::Missing | Kind::UnexplainedGap | Kind::Warning);
         let mut text = String::from(if simulated { "(dry run) " } else { "" });
         // File names can contain terminal control characters.
         for c in format!("{}: {}", self.path.display(), self.message).chars() {
@@ -72,7 +80,7 @@ impl Change {
         let kind = match self.kind {
             Kind::Truncated => "truncated",
             Kind::Retention => "retention",
-            Kind::Missing => "missing",
+            Kind::Missing | Kind::UnexplainedGap => "missing",
             Kind::Maintenance | Kind::Warning => return,
         };
         Line::new(out, "change")
@@ -86,33 +94,19 @@ impl Change {
     }
 }
 
-/// Returns the gaps between and after the segments in `folder`. Compaction would make them look legitimate.
-pub(crate) fn gaps(folder: &Path) -> Vec<Change> {
+/// Returns the gaps between the segments in `folder` that may be losses. Compaction would make them look legitimate.
+pub(crate) fn unexplained_gaps(folder: &Path) -> Vec<Change> {
     // Opening or reading the log reports damaged files.
-    let Ok(mut reader) = crate::read::open_log(folder) else { return Vec::new() };
-    let change = |warning: ReadWarning| {
-        let change = Change::new(Kind::Missing, folder, warning.to_string());
-        match warning {
-            ReadWarning::MissingSegment { from, until } => change.offsets(from, until),
-            ReadWarning::UnexplainedGap(range) => change.offsets(range.start, Some(range.end)),
-            _ => change,
-        }
-    };
-    let last = missing_last_segment(&mut reader);
-    reader.gaps().flatten().chain(last).map(change).collect()
-}
+    let Ok(reader) = crate::read::open_log(folder) else { return Vec::new() };
 
-/// Returns the reader's warning about a lost active segment. Opening a log reports only sealed ones.
-fn missing_last_segment(reader: &mut LogReader) -> Option<ReadWarning> {
-    let end = reader.log_end_offset().ok()?;
-    reader.seek(end).ok()?;
-
-    while let ReadEvent::Warning(warning) = reader.next_event().ok()?? {
-        if matches!(warning, ReadWarning::MissingSegment { until: None, .. }) {
-            return Some(warning);
+    let mut gaps = Vec::new();
+    for warning in reader.gaps().flatten() {
+        if let ReadWarning::UnexplainedGap(range) = &warning {
+            let gap = Change::new(Kind::UnexplainedGap, folder, warning.to_string());
+            gaps.push(gap.offsets(range.start, Some(range.end)));
         }
     }
-    None
+    gaps
 }
 
 /// Returns the changes and findings from opening `log`, and those of the earlier `gaps` that they do not cover.
@@ -133,8 +127,7 @@ pub(crate) fn from_recovery(log: &Log, mut gaps: Vec<Change>) -> Vec<Change> {
     }
     for &base in &report.missing_segments {
         let message = "segment is missing: found index files but no batches";
-        let end = gaps.iter().find(|gap| gap.from == Some(base)).and_then(|gap| gap.to);
-        changes.push(Change::new(Kind::Missing, &segment(&base), message).offsets(base, end));
+        changes.push(Change::new(Kind::Missing, &segment(&base), message).offsets(base, None));
     }
     for lost in &report.lost_offsets {
         let message = format!("the records at offsets {} to {} are lost", lost.start, lost.end.get() - 1);

@@ -228,7 +228,9 @@ impl CleanCommand<'_> {
             return Err(Error::invalid(&data.dir.path().join(missing), "no such partition"));
         }
         if asked.is_empty() {
-            data.missing_partitions(|_| true)?.into_iter().for_each(|change| out.change(change));
+            crate::losses::missing_folders(data.dir.path(), |_| true)?
+                .into_iter()
+                .for_each(|change| out.change(change));
         } else {
             partitions.retain(|partition| asked.contains(&partition.to_string()));
         }

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kseg_format::{Offset, PartitionMetadata};
+use kseg_format::PartitionMetadata;
 use kseg_io_backends::{Backend, Overlay, StdBackend};
 use kseg_log::directory::DirContents;
-use kseg_log::file_scan::image::DirSnapshot;
 use kseg_log::store_api::StoreDir;
 use kseg_log::{
     ConfigResolver, ConfigSources, DirKind, Log, LogConfig, LogDir, LogDirOptions, TopicPartition,
@@ -17,6 +16,7 @@ use kseg_log::{
 use crate::changes::{self, Change, Kind};
 use crate::config::KnownSources;
 use crate::error::{Error, Result};
+use crate::losses;
 use crate::node::METADATA_FOLDER;
 use crate::stderr::errln;
 use crate::target::{Target, parent};
@@ -80,7 +80,7 @@ impl DataDir {
             kseg_journal::remove(&*backend, path)?;
             LogDir::forget_journal(&backend, path)?;
         }
-        let dir = LogDir::open_replica(path, LogDirOptions { sources: sources.clone(), ..options })?;
+        let dir = LogDir::open_for_tool(path, LogDirOptions { sources: sources.clone(), ..options })?;
         let config = dir.resolver();
         let known = KnownSources {
             is_zookeeper: config.is_zookeeper_dir(),
@@ -130,21 +130,6 @@ impl DataDir {
         .collect()
     }
 
-    /// Returns a finding for each selected partition that had records and has no folder.
-    pub(crate) fn missing_partitions(
-        &self,
-        selected: impl Fn(&TopicPartition) -> bool,
-    ) -> Result<Vec<Change>> {
-        let (disk, root) = (StdBackend::new(), self.dir.path());
-        let missing = DirSnapshot::load(&disk, root)?.missing_folders(&disk)?;
-
-        let change = |(partition, end): &(TopicPartition, Offset)| {
-            let message = format!("the folder is missing, but the partition had records up to offset {end}");
-            Change::new(Kind::Missing, &root.join(partition.to_string()), message)
-        };
-        Ok(missing.iter().filter(|(partition, _)| selected(partition)).map(change).collect())
-    }
-
     /// Refuses `--set` values that contradict the rest of the partition's configuration.
     pub(crate) fn check_overrides(&self, partition: &TopicPartition) -> Result<()> {
         let config = self.config.partition(partition);
@@ -160,6 +145,8 @@ impl DataDir {
     }
 
     /// Opens a log and passes each change to `report`, even if opening fails. [`Access::Create`] creates a missing log.
+    ///
+    /// Fails without a change if the log has lost durable records.
     pub(crate) fn open_log(
         &self,
         partition: &TopicPartition,
@@ -170,9 +157,11 @@ impl DataDir {
             crate::read::check_replayed(&folder)?;
         }
         check_not_rotated(&*self.backend, &folder)?;
+        losses::refuse(losses::of_log(&folder), &folder, &mut report)?;
+
         self.replayed.lock().unwrap_or_else(PoisonError::into_inner).remove(partition);
         let before = list(&*self.backend, &folder);
-        let gaps = changes::gaps(&folder);
+        let gaps = changes::unexplained_gaps(&folder);
         let opened = match self.access {
             Access::Create => self.dir.get_or_create(partition, None).map(Some),
             Access::ReadOnly | Access::Write => self.dir.get(partition),
@@ -196,7 +185,10 @@ impl DataDir {
             }
         }
         let log = opened?.ok_or_else(|| Error::invalid(&folder, "no such partition"))?;
-        changes::from_recovery(&log, gaps).into_iter().for_each(report);
+        let (lost, others): (Vec<_>, Vec<_>) =
+            changes::from_recovery(&log, gaps).into_iter().partition(Change::is_loss);
+        others.into_iter().for_each(&mut report);
+        losses::refuse(lost, &folder, report)?;
         Ok(log)
     }
 

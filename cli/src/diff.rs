@@ -115,6 +115,13 @@ pub(crate) fn run(args: &DiffArgs) -> Result<bool> {
         };
         scan.bar.suspend(|| ui::print_verdict(output))?;
     }
+
+    // A partition that one side has lost must not pass as one that it never had.
+    if scan.complete {
+        for target in &targets {
+            same &= crate::losses::report(target, &[])?;
+        }
+    }
     Ok(same && scan.complete)
 }
 

@@ -7,6 +7,7 @@ mod cleanup;
 mod damage;
 mod headers;
 mod identity;
+mod losses;
 mod owners;
 pub(crate) mod process;
 mod producers;
@@ -42,7 +43,7 @@ const GRACE_MS: i64 = 60 * 60 * 1000;
 
 /// Diagnoses a broker that does not start or a disk that is filling, and suggests the next command
 ///
-/// Lists findings, most urgent first: damaged logs and indexes, stray folders, wrong file owners, a filling disk,
+/// Lists findings, most urgent first: damaged logs and indexes, lost records, stray folders, wrong file owners, a filling disk,
 /// descriptor and mmap limits, hanging transactions, timestamps in seconds, retention that does not delete, compaction
 /// that does not shrink, slow starts and tiny batches.
 /// It also repeats the storage checks of Kafka 4.4.0 at start-up: storage settings, locks, the
@@ -53,7 +54,7 @@ const GRACE_MS: i64 = 60 * 60 * 1000;
 ///
 /// Changes nothing and works next to a running broker. In suggested commands, $BROKER is a broker's HOST:PORT.
 ///
-/// Exit codes: 0 healthy or only warnings and advice, 1 damage or another error, 2 usage error.
+/// Exit codes: 0 healthy or only warnings and advice, 1 damage, a loss or another error, 2 usage error.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct DoctorArgs {

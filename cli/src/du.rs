@@ -84,6 +84,7 @@ pub(crate) fn run(args: &DuArgs) -> Result<bool> {
             continue;
         };
         let measured = measure(roots, unit, &mut total, &mut scan)?;
+        scan.check_losses(target, &args.listing.topic)?;
         groups.extend(measured.into_iter().map(|(name, usage)| (targets.label(target), name, usage)));
     }
     groups.sort_by_key(|(_, _, usage)| Reverse(usage.allocated()));

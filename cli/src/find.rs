@@ -126,7 +126,8 @@ pub(crate) fn run(args: &FindArgs) -> Result<bool> {
     if !any {
         scan.note(format_args!("{}: no record found{range}", args.selection.path.display()));
     }
-    Ok(any && scan.complete)
+    let complete = scan.complete && args.selection.report_losses()?;
+    Ok(any && complete)
 }
 
 fn print_match(

@@ -81,6 +81,7 @@ pub(crate) fn run(args: &LsArgs) -> Result<bool> {
             scan.note(format_args!("{}: no partitions", target.path().display()));
         }
         list(targets.label(&target).as_deref(), &sources, unit, &mut total, &mut scan, &mut rows)?;
+        scan.check_losses(&target, &args.listing.topic)?;
     }
     if targets.several {
         let cells = [

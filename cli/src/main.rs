@@ -22,6 +22,7 @@ mod foreign;
 mod forward;
 mod groups;
 mod json;
+mod losses;
 mod ls;
 mod manual;
 mod memory;

@@ -22,7 +22,12 @@ pub(crate) fn open_durable(dir: &Path) -> Result<LogReader> {
 
 /// Opens a partition for inspection, which does not make a running broker's disk sync.
 pub(crate) fn open_log(dir: &Path) -> Result<LogReader> {
-    let mut reader = open_durable(dir)?;
+    Ok(inspect(dir)?)
+}
+
+/// Works like [`open_log`], and returns the library's error.
+pub(crate) fn inspect(dir: &Path) -> Result<LogReader, ReadError> {
+    let mut reader = Log::open_read_only(dir, Arc::new(StdBackend::new()))?;
     reader.defer_syncs();
     Ok(reader)
 }

@@ -44,6 +44,14 @@ impl Selection {
         }
         SelectedLog::all(&target)
     }
+
+    /// Reports the losses in a selected data directory, such as a missing folder. Returns whether there are none.
+    pub(crate) fn report_losses(&self) -> Result<bool> {
+        match Target::resolve(&self.path)? {
+            target @ Target::DataDir { .. } => crate::losses::report(&target, &self.topic),
+            _ => Ok(true),
+        }
+    }
 }
 
 /// A partition, or one segment that is read as a log of its own.
@@ -184,6 +192,15 @@ impl Scan {
         }
         self.complete = false;
         Ok(None)
+    }
+
+    /// Reports the losses in the `topics` of `target`, unless the command has already failed.
+    pub(crate) fn check_losses(&mut self, target: &Target, topics: &[String]) -> Result<()> {
+        if self.complete {
+            let reported = self.bar.suspend(|| crate::losses::report(target, topics));
+            self.complete = self.check(reported)? == Some(true);
+        }
+        Ok(())
     }
 
     /// Opens a log and restarts the progress bar. Skips a partition that is being created or was just deleted.

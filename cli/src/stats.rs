@@ -238,5 +238,5 @@ pub(crate) fn run(args: &StatsArgs) -> Result<bool> {
             ui::count(keys.error, "record")
         ));
     }
-    Ok(scan.complete)
+    Ok(scan.complete && args.selection.report_losses()?)
 }

@@ -16,6 +16,7 @@ use crate::config::{KnownSources, SourceArgs, key_values};
 use crate::data_dir::{self, Access};
 use crate::error::{Error, Result};
 use crate::json::Line;
+use crate::losses;
 use crate::stderr::errln;
 use crate::target::Target;
 use crate::ui;
@@ -243,7 +244,6 @@ fn change<T>(
 fn survey(dir: &Path, sources: &ConfigSources) -> Result<(TopicSurvey, ConfigResolver, KnownSources)> {
     let options = LogDirOptions::new(Access::ReadOnly.backend());
     let (found, resolver, known) = data_dir::with(dir, Access::ReadOnly, options, sources, |data| {
-        data.missing_partitions(|_| true)?.iter().for_each(|missing| missing.report(Access::ReadOnly));
         Ok((data.dir.survey()?, data.dir.resolver(), data.known))
     })?;
     for (partition, error) in &found.failed {
@@ -265,7 +265,8 @@ fn list(dir: &Path, sources: &ConfigSources, json: bool) -> Result<bool> {
         }
     }
     print(&out)?;
-    Ok(found.failed.is_empty())
+    let is_whole = losses::report(&Target::resolve(dir)?, &[])?;
+    Ok(is_whole && found.failed.is_empty())
 }
 
 fn describe(dir: &Path, sources: &ConfigSources, topic: Option<&str>, all: bool, json: bool) -> Result<bool> {
@@ -302,7 +303,8 @@ fn describe(dir: &Path, sources: &ConfigSources, topic: Option<&str>, all: bool,
         errln!("kseg: {}: some topic configuration is unknown; {}", dir.display(), known.hint(false));
     }
     print(&out)?;
-    Ok(!found.failed.iter().any(|(partition, _)| asked(&partition.topic)))
+    let is_whole = losses::report(&Target::resolve(dir)?, topic.map(str::to_owned).as_slice())?;
+    Ok(is_whole && !found.failed.iter().any(|(partition, _)| asked(&partition.topic)))
 }
 
 /// Returns the topic's id, if known.

@@ -21,8 +21,8 @@ Checks batch checksums, offsets within and across segments, the offset, time and
 indexes, producer snapshots, leader epochs, checkpoints and partition.metadata. It continues
 past damage, changes nothing and can run while the broker is running.
 
-Exits with 0 if every path was checked and there is no damage (warnings are allowed), and with 1
-otherwise. Each directory is checked on its own.
+Exits with 0 if every path was checked and nothing is damaged or lost (warnings are allowed),
+and with 1 otherwise. Each directory is checked on its own.
 
 Examples:
   kseg verify /var/lib/kafka/data

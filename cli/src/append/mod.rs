@@ -23,9 +23,11 @@ use kseg_log::{
     check_topic_name, parse_dir_name,
 };
 
+use crate::changes::Change;
 use crate::config::SourceArgs;
 use crate::data_dir::{self, Access, DataDir};
 use crate::error::{Error, Result};
+use crate::losses;
 use crate::read::log_end;
 use crate::signal::StopSignal;
 use crate::stderr::errln;
@@ -210,10 +212,11 @@ fn open_log(data: &DataDir, partition: &TopicPartition) -> Result<Arc<Log>> {
     data.check_overrides(partition)?;
     guard::refuse_deleted_topic(data, partition)?;
     guard::warn(data, partition)?;
-    for missing in data.missing_partitions(|other| other == partition)? {
-        missing.report(Access::Create);
-    }
-    data.open_log(partition, |change| change.report(Access::Create))
+
+    let (root, report) = (data.dir.path(), |change: Change| change.report(Access::Create));
+    let missing = losses::missing_folders(root, |other| other == partition)?;
+    losses::refuse(missing, &root.join(partition.to_string()), report)?;
+    data.open_log(partition, report)
 }
 
 /// Splits a partition folder's path into the data directory and the partition.

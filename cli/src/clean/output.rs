@@ -49,6 +49,7 @@ impl Output {
 
     pub(super) fn change(&mut self, change: Change) {
         let access = if self.mode == Mode::Run { Access::Write } else { Access::ReadOnly };
+        self.failed |= change.is_loss();
         if self.json && self.mode != Mode::Status {
             change.write_json(access, &mut self.data);
         }

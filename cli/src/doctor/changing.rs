@@ -28,7 +28,7 @@ pub(super) fn withdraw(ensemble: &Ensemble<'_>, log: &NodeAssignment, report: &m
     report.retain(|finding| {
         // The files of a killed broker no longer change, so any other damage is real.
         let may_pass = is_running
-            || finding.kind == Kind::CheckpointMismatch
+            || matches!(finding.kind, Kind::CheckpointMismatch | Kind::LostRecords)
             || !finding.examples.is_empty() && finding.examples.iter().all(is_comparison);
         let has_changed = |topic: &String| latest.as_ref().unwrap_or(log).has_changed_since(log, topic);
         let topics = topics(ensemble, finding).filter(|topics| may_pass && topics.iter().all(has_changed));

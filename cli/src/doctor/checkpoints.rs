@@ -7,6 +7,11 @@ use super::survey::Folder;
 use crate::read::open_log;
 
 pub(super) fn check(folder: &Folder<'_>, report: &mut Report) {
+    // The plan of a repair has already named the missing offsets, unless `--max-read` has left the folder out.
+    if report.has(Kind::LostRecords, folder.path()) {
+        return;
+    }
+
     if let Some((message, evidence)) = mismatch(folder) {
         report
             .add(Severity::Warning, Kind::CheckpointMismatch, folder.path(), message)

@@ -15,6 +15,7 @@ use kseg_segment::FileKind;
 use super::identity::restore_identity;
 use super::report::{Example, Kind, Report, Severity, quote, some_of};
 use super::survey::{CHECKPOINTS, Folder, PARTITION_FILES, Survey};
+use crate::data_dir::Access;
 use crate::error::Result;
 use crate::target::{self, Target};
 use crate::{read, ui};
@@ -31,6 +32,8 @@ struct Damage {
     data_dir: Option<PathBuf>,
     /// The files of a newer format, by description.
     newer: BTreeMap<String, BTreeSet<String>>,
+    /// The paths that were verified with any finding, and whose repair may therefore lose records.
+    suspects: BTreeSet<PathBuf>,
     warnings: u64,
     omitted: u64,
 }
@@ -95,6 +98,9 @@ pub(super) fn check(
     }
     for ((folder, kind), lines) in &damage.groups {
         describe(folder, *kind, lines, survey, report);
+    }
+    if let Some(survey) = survey {
+        damage.name_losses(survey, budget, report);
     }
     if damage.data_dir.is_some() && damage.groups.len() > 1 {
         report.note("repair-all", format!("to plan all repairs at once: {}", repair_command(path, survey)));
@@ -176,6 +182,17 @@ fn sample(
         damage.add(file, verifier.file(file));
     }
     report.verified_bytes = budget - left;
+
+    // The sample misses the files that no longer exist.
+    match crate::losses::find(target, |_| true) {
+        Ok(losses) if losses.is_empty() => {}
+        Ok(losses) => {
+            let finding =
+                report.add(Severity::Error, Kind::LostRecords, target.path(), "records are missing");
+            finding.examples(losses.iter().map(|loss| loss.text(Access::ReadOnly)));
+        }
+        Err(error) => report.note("losses-unknown", format!("lost records were not counted: {error}")),
+    }
     let (unread, names) = (
         ui::size(report.log_bytes - report.verified_bytes),
         some_of(folders.iter().rev().map(|folder| folder.partition.name.as_str())),
@@ -188,6 +205,29 @@ fn sample(
 }
 
 impl Damage {
+    /// Plans the repair of each suspect path that fits in the `budget`, and reports its losses.
+    fn name_losses(&self, survey: &Survey<'_>, mut budget: u64, report: &mut Report) {
+        let is_damaged = |folder: &Path| {
+            let is_near = |path: &Path| path == folder || path == survey.dir;
+            self.groups.keys().any(|(path, kind)| is_near(path) && severity(*kind) == Severity::Error)
+        };
+
+        for path in &self.suspects {
+            let folders = survey.folders.iter().filter(|folder| folder.path().starts_with(path));
+            let size = folders.fold(0, |sum: u64, folder| sum.saturating_add(folder.size));
+            if size <= budget {
+                budget -= size;
+                super::losses::check(path, survey, is_damaged, report);
+            } else {
+                let command = repair_command(path, Some(survey));
+                report.note(
+                    "losses-unknown",
+                    format!("--max-read left lost records uncounted; see: {command}"),
+                );
+            }
+        }
+    }
+
     fn add(&mut self, path: &Path, result: Result<verify::Report, IoError>) {
         let found = match result {
             Ok(found) => found,
@@ -198,6 +238,9 @@ impl Damage {
         let is_error = |finding: &verify::Finding| finding.severity == verify::Severity::Error;
         if found.errors > 0 && !found.findings.iter().any(is_error) {
             self.push(path, Kind::CorruptLog, format!("{} errors exceed the verifier's list", found.errors));
+        }
+        if found.errors + found.warnings > 0 {
+            self.suspects.insert(if path.is_dir() { path } else { target::parent(path) }.to_owned());
         }
         self.omitted += found.omitted;
         for finding in found.findings.iter().filter(|finding| finding.problem != Problem::Offloaded) {
@@ -233,7 +276,9 @@ impl Damage {
                 _ if finding.problem == Problem::RotatedSegment => Kind::RotatedSegment,
                 _ if finding.problem == Problem::JournalDamage => Kind::CorruptJournal,
                 _ if finding.problem == Problem::ReplayNeeded => Kind::ReplayNeeded,
-                _ if !is_error(finding) && finding.problem == Problem::MissingLog => Kind::MissingPartition,
+                _ if finding.problem == Problem::MissingLog && is_missing_folder(finding) => {
+                    Kind::MissingPartition
+                }
                 _ if !is_error(finding) => Kind::OffsetGap,
                 _ if name == MetaProperties::FILE_NAME => Kind::NodeIdentity,
                 Some("log") => Kind::CorruptLog,
@@ -283,6 +328,14 @@ fn repair_command(path: &Path, survey: Option<&Survey<'_>>) -> String {
     }
 }
 
+fn is_missing_folder(finding: &verify::Finding) -> bool {
+    target::Partition::at(&finding.path).id.is_some() && !finding.path.exists()
+}
+
+fn severity(kind: Kind) -> Severity {
+    if matches!(kind, Kind::OffsetGap | Kind::RotatedSegment) { Severity::Warning } else { Severity::Error }
+}
+
 fn describe(folder: &Path, kind: Kind, lines: &[Example], survey: Option<&Survey<'_>>, report: &mut Report) {
     let message = match kind {
         Kind::Unreadable => "some files cannot be read",
@@ -296,13 +349,8 @@ fn describe(folder: &Path, kind: Kind, lines: &[Example], survey: Option<&Survey
         Kind::CorruptIndex => "indexes are damaged or missing, and can be rebuilt from the log",
         _ => "checkpoints, snapshots or metadata files are damaged",
     };
-    let severity = if matches!(kind, Kind::MissingPartition | Kind::OffsetGap | Kind::RotatedSegment) {
-        Severity::Warning
-    } else {
-        Severity::Error
-    };
     let is_newer = !target::is_marked(folder) && report.newer_folders.iter().any(|newer| newer == folder);
-    let finding = report.add(severity, kind, folder, message).examples(lines.iter().cloned());
+    let finding = report.add(severity(kind), kind, folder, message).examples(lines.iter().cloned());
     let repair = repair_command(folder, survey);
     let folder = quote(folder);
     let is_zookeeper =
@@ -319,7 +367,7 @@ fn describe(folder: &Path, kind: Kind, lines: &[Example], survey: Option<&Survey
             "check whether the topic is compacted, and preview the repair",
             repair,
         ),
-        Kind::MissingPartition => finding.action("restore them under their original names, unless the topic was deleted or another broker has a replica"),
+        Kind::MissingPartition => finding.command("restore them under their original names; if they were moved or deleted on purpose, or another broker has a replica, preview the repair that accepts that", repair),
         Kind::ReplayNeeded => finding.command(
             "replay the journal before a broker or an older release opens the directory",
             format!("{repair} --write"),

@@ -14,7 +14,8 @@ const SHOWN: usize = 3;
 /// The Kafka release whose start-up checks are reproduced.
 pub(super) const KAFKA: &str = "Kafka 4.4.0";
 /// The notes that say that a check was skipped.
-const SKIPPED: [&str; 7] = [
+const SKIPPED: [&str; 8] = [
+    "losses-unknown",
     "offloaded",
     "file-only",
     "not-verified",
@@ -65,6 +66,7 @@ pub(super) enum Kind {
     CorruptIndex,
     CorruptMetadata,
     MissingPartition,
+    LostRecords,
     UnassignedPartition,
     MisplacedPartition,
     CheckpointMismatch,
@@ -105,6 +107,7 @@ impl Kind {
             Kind::CorruptLog => "corrupt-log",
             Kind::CorruptIndex => "corrupt-index",
             Kind::CorruptMetadata => "corrupt-metadata",
+            Kind::LostRecords => "lost-records",
             Kind::MissingPartition => "missing-partition",
             Kind::CheckpointMismatch => "checkpoint-mismatch",
             Kind::OffsetGap => "offset-gap",
@@ -224,6 +227,10 @@ impl Report {
             next: vec![],
         });
         &mut self.findings[index]
+    }
+
+    pub(super) fn has(&self, kind: Kind, path: &Path) -> bool {
+        self.findings.iter().any(|finding| finding.kind == kind && finding.path == path)
     }
 
     pub(super) fn note(&mut self, name: &'static str, text: impl Into<String>) {

@@ -86,7 +86,7 @@ pub(super) struct Survey<'a> {
     pub(super) now: i64,
     /// The time from which ages are measured. Nothing becomes overdue while the broker is stopped.
     pub(super) last_active: i64,
-    sources: ConfigSources,
+    pub(super) sources: ConfigSources,
 }
 
 impl<'a> Survey<'a> {

@@ -13,7 +13,10 @@ use tempfile::TempDir;
 use crate::run::{folder, good, kseg_in};
 use crate::sample::some;
 
-const COMMANDS: [&str; 11] = [
+const COMMANDS: [&str; 14] = [
+    "topics list store",
+    "clean status store",
+    "du store",
     "ls store",
     "cat store",
     "stats store",
@@ -26,9 +29,6 @@ const COMMANDS: [&str; 11] = [
     "backup store copy",
     "archive push store URL",
 ];
-
-/// The commands that print no records, and only warn about a lost folder.
-const OVERVIEWS: [&str; 2] = ["topics list store", "clean status store"];
 
 /// Returns a closed store in which the topics `events` and `other` each have a record and a position.
 fn closed_store() -> (TempDir, PathBuf) {
@@ -68,8 +68,7 @@ fn assert_reported(dir: &TempDir, commands: &[&str], partition: &str) {
 
 #[track_caller]
 fn assert_nothing_is_missing(dir: &TempDir) {
-    let commands = [&COMMANDS[..], &OVERVIEWS].concat();
-    let wrong = disagreements(dir.path(), &commands, |code, text| code == 0 && !text.contains("missing"));
+    let wrong = disagreements(dir.path(), &COMMANDS, |code, text| code == 0 && !text.contains("missing"));
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -107,9 +106,6 @@ fn a_lost_folder_is_reported_and_keeps_its_positions() {
     fs::remove_dir_all(root.join("events-0")).unwrap();
 
     assert_reported(&dir, &COMMANDS, "events-0");
-    let silent =
-        disagreements(dir.path(), &OVERVIEWS, |_, text| text.contains("events-0: the folder is missing"));
-    assert_eq!(silent, [""; 0]);
 
     let positions = Store::open_read_only(&root).unwrap().positions("events", "reader");
     assert_eq!(positions.unwrap(), BTreeMap::from([(0, 1)]));
@@ -132,6 +128,7 @@ fn lost_positions_are_reported() {
 fn without_a_manifest_the_recovery_point_reveals_a_lost_segment() {
     let dir = folder();
     good(dir.path(), &["append", "store/events-0"], b"value\n");
+    crate::run::remove_manifest(&dir.path().join("store"));
     remove(&dir.path().join("store/events-0"), "0000");
 
     let commands =
@@ -156,7 +153,9 @@ fn a_topic_whose_deletion_was_interrupted_is_gone() {
     let id = topic_id(&StdBackend::new(), &root.join("events-0")).unwrap().unwrap();
     fs::write(root.join(deletion_marker::name("events", id)), "").unwrap();
 
-    let wrong = disagreements(dir.path(), &COMMANDS, |code, text| code == 0 && !text.contains("events-0"));
+    // `clean status` lists the folders that exist.
+    let is_gone = |text: &str| !text.contains("events-0") || text.contains("events-0  ratio");
+    let wrong = disagreements(dir.path(), &COMMANDS, |code, text| code == 0 && is_gone(text));
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 

@@ -220,8 +220,8 @@ fn every_writer_reports_an_emptied_segment() {
         f.ok("clean run d --all --roll --write");
         f.write("d/t-0/00000000000000000000.log", "");
 
-        let printed = f.run(command, if command.starts_with("append") { "c\t3\n" } else { "" }, 0);
-        assert_has(&(printed.out + &printed.err), "00000000000000000000.log: segment is missing");
+        let printed = f.run(command, if command.starts_with("append") { "c\t3\n" } else { "" }, 1);
+        assert_has(&(printed.out + &printed.err), "offsets 0 to 1 are missing");
     }
 }
 
@@ -237,8 +237,8 @@ fn append_reports_a_lost_last_segment_but_no_deleted_one() {
 
     f.remove("d/t-0/00000000000000000020.log");
     f.write("d/recovery-point-offset-checkpoint", "0\n1\nt 0 20\n");
-    assert_has(&f.run("append d/t-0 -q", "v\n", 0).err, "missing");
+    assert_has(&f.run("append d/t-0 -q", "v\n", 1).err, "missing");
 
     shell(&f, "rm d/t-0/*.log d/recovery-point-offset-checkpoint");
-    assert_has(&f.run("append d/t-0 -q", "v\n", 0).err, "10.log: segment is missing");
+    assert_has(&f.run("append d/t-0 -q", "v\n", 1).err, "missing");
 }

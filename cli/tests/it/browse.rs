@@ -61,6 +61,7 @@ fn ls_reports_ranges_with_preallocated_or_missing_indexes() {
     }
     f.remove(&format!("{FIRST}.timeindex"));
     check();
+    f.remove_manifest();
     f.write("d/log-start-offset-checkpoint", "0\n1\nt 0 7\n");
     assert_eq!(
         fields(&f.ok("ls d --json"), "partition", "segments start end last_ts"),
@@ -230,6 +231,7 @@ fn completions_and_manual_cover_the_commands() {
 fn leftover_files_and_folders_do_not_change_what_is_read() {
     let f = Fixture::new();
     ["t-0", "t-1"].iter().for_each(|partition| f.fill(partition, 30));
+    f.remove_manifest();
     fs::rename(f.path("d/t-1"), f.path(&format!("d/t-1.{:032}-delete", 0))).unwrap();
     fs::copy(f.path("d/t-0/00000000000000000010.log"), f.path("d/00000000000000000010.log")).unwrap();
     assert_eq!(f.ok("cat d").out.lines().count(), 30);

@@ -93,30 +93,35 @@ fn a_plan_needs_temporary_files_only_for_later_steps_and_removes_them() {
 #[test]
 fn a_plan_lists_what_recovery_truncates() {
     let f = topic("delete", 30);
-    corrupt_first_batch(&f);
+    crate::run::forget_syncs(&f.path("d"));
+    let active = fs::File::options().append(true).open(f.path("d/t-0/00000000000000000020.log"));
+    std::io::Write::write_all(&mut active.expect("open"), &[0, 0, 0, 0, 0, 0, 0, 30, 0])
+        .expect("a torn write");
+
     let kinds: Vec<_> = plan_and_run(&f, "").iter().map(|line| line["kind"].clone()).collect();
-    assert_eq!(kinds, ["truncated"; 3]);
+    assert_eq!(kinds, ["truncated"]);
 }
 
 #[test]
 fn every_command_reports_repairs_and_missing_data() {
-    fn check(damage: impl Fn(&Fixture), expected: &str) {
+    fn check(damage: impl Fn(&Fixture), code: i32, expected: &str) {
         for writer in some(1, ["append d/t-0 -q", "clean run d --write", "clean run d --write --json"]) {
             let f = topic("delete", 30);
             damage(&f);
-            assert_has(&f.ok("clean status d --json").err, expected);
-            assert_has(&f.ok("clean plan d").out, expected);
-            assert_has(&f.ok(writer).err, expected);
+            for command in ["clean status d --json", "clean plan d", writer] {
+                let printed = f.run(command, "", code);
+                assert_has(&(printed.out + &printed.err), expected);
+            }
         }
     }
-    check(corrupt_first_batch, "at position 0 (offset 0)");
-    check(|f| f.remove("d/t-0/00000000000000000010.log"), "10.log: segment is missing");
-    check(|f| f.write("d/t-0/00000000000000000020.log", ""), "ends at offset 20 but was durable up to 30");
-    check(|f| f.remove("d/t-0/00000000000000000010.index"), "10.log: rebuilt missing index files");
-    check(|f| f.write("d/t-0/00000000000000000010.log.cleaned", "x"), "10.log.cleaned: removed");
-    check(|f| f.remove("d/t-0/partition.metadata"), "restored the missing topic id");
-    check(|f| fs::remove_dir_all(f.path("d/t-0")).expect("remove"), "d/t-0: the folder is missing");
-    check(|f| f.write("d/t-0/\x1b[2J", ""), "d/t-0/\\u{1b}[2J: unrecognized file, ignored");
+    check(corrupt_first_batch, 1, "at position 0 (offset 0)");
+    check(|f| f.remove("d/t-0/00000000000000000010.log"), 1, "offsets 10 to 19 are missing");
+    check(|f| f.write("d/t-0/00000000000000000020.log", ""), 1, "offsets 20 to 29 are lost");
+    check(|f| f.remove("d/t-0/00000000000000000010.index"), 0, "10.log: rebuilt missing index files");
+    check(|f| f.write("d/t-0/00000000000000000010.log.cleaned", "x"), 0, "10.log.cleaned: removed");
+    check(|f| f.remove("d/t-0/partition.metadata"), 0, "restored the missing topic id");
+    check(|f| fs::remove_dir_all(f.path("d/t-0")).expect("remove"), 1, "d/t-0: the folder is missing");
+    check(|f| f.write("d/t-0/\x1b[2J", ""), 0, "d/t-0/\\u{1b}[2J: unrecognized file, ignored");
 }
 
 #[test]
@@ -158,11 +163,10 @@ fn a_lost_segment_is_reported_before_compaction_hides_it() {
     for extension in ["log", "index", "timeindex"] {
         f.remove(&format!("d/t-0/00000000000000000010.{extension}"));
     }
-    let lines = plan_and_run(&f, "");
-    let missing: Vec<_> = lines
-        .iter()
-        .filter(|line| line["kind"] == "missing")
-        .map(|line| json!([line["from"], line["to"]]))
-        .collect();
-    assert_eq!(missing, [json!([10, 20])]);
+
+    for command in ["clean plan d --json", "clean run d --write --json"] {
+        let lines = f.run(command, "", 1).json();
+        let missing = lines.iter().filter(|line| line["kind"] == "missing");
+        assert_eq!(Vec::from_iter(missing.map(|line| json!([line["from"], line["to"]]))), [json!([10, 20])]);
+    }
 }

@@ -239,6 +239,7 @@ fn status_distinguishes_clean_and_dirty_bytes() {
     let folder = folder();
     let at = folder.path();
     data(at);
+    crate::run::remove_manifest(&at.join("data"));
     std::fs::write(at.join("data/log-start-offset-checkpoint"), "0\n1\nt 0 24\n").expect("a log start");
     let size = segments(&at.join("data/t-0"))[0].metadata().expect("a log").len();
     let status = text(good(at, &["clean", "status", "data", "--roll"], b""));

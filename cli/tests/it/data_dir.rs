@@ -95,6 +95,7 @@ fn a_damaged_log_start_shows_deleted_records_with_a_warning() {
     let dir = folder();
     let at = dir.path();
     data(at);
+    crate::run::remove_manifest(&at.join("data"));
     fs::write(at.join("data/log-start-offset-checkpoint"), "0\n1\nb 0 11\n").expect("a log start");
     let count = |warned: bool| {
         let output = kseg_in(&at.join("data/b-0"), &["cat", "."], b"");

@@ -91,8 +91,14 @@ impl Fixture {
         }
     }
 
+    /// Leaves only Kafka's files to describe `d`.
+    pub(crate) fn remove_manifest(&self) {
+        crate::run::remove_manifest(&self.path("d"));
+    }
+
     /// Turns `d` into the directory of a broker whose configuration is unknown.
     pub(crate) fn mark_as_broker(&self) {
+        self.remove_manifest();
         self.write("d/meta.properties", "version=0\nbroker.id=1\n");
     }
 

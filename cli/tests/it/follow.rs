@@ -8,7 +8,9 @@ use std::thread;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-use crate::run::{bad, command, folder, good, joined, kseg_in, lines, reading, segments, writing};
+use crate::run::{
+    bad, command, folder, forget_syncs, good, joined, kseg_in, lines, reading, segments, writing,
+};
 use crate::sample::some;
 
 #[test]
@@ -64,6 +66,7 @@ fn an_incomplete_tail_is_not_an_error() {
     let dir = folder();
     good(dir.path(), &["append", "t-0", "--batch-size", "1"], b"one\ntwo\nthree\n");
     let log = dir.path().join("t-0/00000000000000000000.log");
+    forget_syncs(dir.path());
     let whole = fs::read(&log).expect("log");
     let last = whole.len() / 3 * 2;
     for end in some(6, last..whole.len()) {
@@ -87,6 +90,7 @@ fn a_batch_torn_at_a_block_boundary_is_not_an_error() {
     let before = fs::metadata(&log).expect("log").len() as usize;
     let long = [&b"9\t"[..], &[b'x'; 3000], b"\n"].concat();
     good(dir.path(), &["append", "t-0", "--batch-size", "1", "--timestamps", "field"], &long);
+    forget_syncs(dir.path());
     let whole = fs::read(&log).expect("log");
     for blocks in some(1, 1..=whole.len() / 512) {
         let written = blocks * 512;
@@ -129,6 +133,7 @@ fn a_header_torn_at_a_block_boundary_is_not_an_error() {
         let dir = folder();
         assert_eq!(size_with(512 - written - overhead, dir.path()), 512 - written);
         good(dir.path(), &["append", "t-0"], &joined(&lines(100)));
+        forget_syncs(dir.path());
         let log = dir.path().join("t-0/00000000000000000000.log");
         let whole = fs::read(&log).expect("log");
         fs::write(&log, [&whole[..512], &[0; 9000]].concat()).expect("a partial header");
@@ -279,9 +284,9 @@ fn a_missing_segment_is_reported_and_the_rest_is_printed() {
         (0, 1, 1, "1\n2\n", "offsets 0 to 0 are missing"),
         (1, 1, 1, "0\n2\n", "offsets 1 to 1 are missing"),
         (2, 1, 1, "0\n1\n", "offsets from 2 on are missing"),
-        (0, 3, 0, "1\n2\n", "no segment holds offsets 0 to 0"),
+        (0, 3, 1, "1\n2\n", "offsets 0 to 0 are missing"),
         (1, 3, 1, "0\n2\n", "offsets 1 to 1 are missing"),
-        (2, 3, 0, "0\n1\n", "offsets 2 to 2 are missing from the end"),
+        (2, 3, 1, "0\n1\n", "offsets 2 to 2 are missing from the end"),
     ] {
         let dir = folder();
         one_record_per_segment(dir.path(), 3);

@@ -101,6 +101,7 @@ fn lag_is_unknown_without_a_matching_replica() {
         .commit("c", 5, None)
         .fixture();
     f.write("d/t-0/partition.metadata", "version: 0\ntopic_id: Uj5wn_FqTXirEASvVZRY1w");
+    f.remove_manifest();
     fs::create_dir(f.path("e")).expect("create");
     fs::rename(f.path("d/t-0"), f.path("e/t-0")).expect("rename");
     assert_eq!(rows(&f, "d e", 0), json!([["a", 31, null, null], ["b", 0, null, null], ["c", 5, 25, null]]));

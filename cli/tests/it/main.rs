@@ -23,6 +23,7 @@ mod follow;
 mod groups;
 mod journal;
 mod kafka_4_4;
+mod known_losses;
 mod losses;
 mod memory;
 mod messages;

@@ -142,15 +142,13 @@ fn a_folder_of_an_earlier_topic_is_not_a_duplicate() {
 #[test]
 fn a_log_that_contradicts_its_checkpoints_gets_a_warning() {
     // The batches of `orders-0` have five records each, and the log ends at 50.
-    for (file, offset, evidence) in
-        [("replication", 55, "but the log ends at 50"), ("recovery-point", 47, "47, is inside a batch")]
-    {
+    for (file, offset, name, evidence) in [
+        ("replication", 55, "lost-records", "offsets 50 to 54"),
+        ("recovery-point", 47, "checkpoint-mismatch", "47, is inside a batch"),
+    ] {
         let f = changed("rm disk-?/.kafka_cleanshutdown");
         f.write(&format!("disk-a/{file}-offset-checkpoint"), &format!("0\n1\norders 0 {offset}\n"));
-        let found = doctor(&f, NODE, 0)
-            .into_iter()
-            .find(|line| line["name"] == "checkpoint-mismatch")
-            .expect("a finding");
+        let found = doctor(&f, NODE, 0).into_iter().find(|line| line["name"] == name).expect("a finding");
         assert_eq!([&found["severity"], &found["path"]], ["warning", "disk-a/orders-0"]);
         assert_has(&found["evidence"].to_string(), evidence);
     }
@@ -412,7 +410,10 @@ fn repair_refuses_a_metadata_log_without_its_start() {
 #[test]
 fn a_lost_first_segment_is_not_mistaken_for_tiered_storage() {
     let f = changed("rm disk-a/orders-2/*15.*");
-    assert_eq!(findings(&f, NODE, 1), ["error corrupt-log disk-a/orders-2"]);
+    assert_eq!(
+        findings(&f, NODE, 1),
+        ["error corrupt-log disk-a/orders-2", "error lost-records disk-a/orders-2"]
+    );
     assert_has(&f.run("verify disk-a", "", 1).out, "offsets 20 to 29");
     f.run("cat disk-a/orders-2", "", 1);
     assert_has(&f.ok(&format!("repair disk-a --write {NODE}")).out, "10 offsets lost");

@@ -98,9 +98,10 @@ fn every_command_has_a_description() {
 fn a_partition_that_is_lost_whole_is_reported() {
     let fixture = Fixture::new();
     fixture.fill("t-0", 30);
+    fixture.remove_manifest();
     fs::remove_dir_all(fixture.path("d/t-0")).unwrap();
     for command in ["verify d", "doctor d"] {
-        assert_has(&fixture.ok(command).out, "has a recovery point but no folder");
+        assert_has(&fixture.run(command, "", 1).out, "has a recovery point but no folder");
     }
     fs::create_dir(fixture.path("d/t-0")).unwrap();
     assert_has(&fixture.run("verify d", "", 1).out, "has a recovery point but no segments");

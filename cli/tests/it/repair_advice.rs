@@ -238,9 +238,9 @@ fn a_repair_leaves_the_numbered_files_of_another_program_alone() {
 }
 
 #[test]
-fn cat_warns_if_a_rolling_log_has_lost_its_end() {
+fn cat_fails_if_a_rolling_log_has_lost_its_end() {
     let fixture = with_only_a_checkpoint();
     fixture.write(&format!("d/events/{}.log", SEGMENTS[0]), "");
 
-    assert_has(&fixture.run("cat d/events", "", 0).err, "offsets 0 to 1 are missing from the end");
+    assert_has(&fixture.run("cat d/events", "", 1).err, "offsets 0 to 1 are missing from the end");
 }

@@ -243,6 +243,7 @@ fn relative_and_absolute_partition_paths_work() {
 fn reading_starts_at_the_checkpointed_log_start() {
     let dir = folder();
     good(dir.path(), &["append", "t-0"], b"a\nb\nc\n");
+    crate::run::remove_manifest(dir.path());
     fs::write(dir.path().join("log-start-offset-checkpoint"), "0\n1\nt 0 2\n").expect("checkpoint");
     assert_eq!(good(dir.path(), &["cat", "t-0"], b""), b"c\n");
     assert_eq!(good(dir.path(), &["cat", "t-0", "--time", "0"], b""), b"c\n");

@@ -172,3 +172,19 @@ pub(crate) fn segments(dir: &Path) -> Vec<std::path::PathBuf> {
     files.sort();
     files
 }
+
+/// Removes the manifest that the tool has kept in the data directory `dir`, so that only Kafka's files describe it.
+pub(crate) fn remove_manifest(dir: &Path) {
+    let marker = dir.join(".kafka_cleanshutdown");
+    if fs::remove_file(dir.join("kseg-manifest")).is_ok() && marker.exists() {
+        fs::write(marker, r#"{"version":0,"brokerEpoch":-1}"#).expect("write the marker");
+    }
+}
+
+/// Works like [`remove_manifest`], and leaves no evidence that any record was synced.
+pub(crate) fn forget_syncs(dir: &Path) {
+    remove_manifest(dir);
+    for name in [".kafka_cleanshutdown", "recovery-point-offset-checkpoint"] {
+        fs::remove_file(dir.join(name)).expect("remove");
+    }
+}

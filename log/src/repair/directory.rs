@@ -231,12 +231,13 @@ impl Repair {
             draft.merge(dir, planned);
         }
         draft.merge(&scope.root, self.topic_ids(&context));
+        let missing = self.plan_missing_folders(&context, &mut draft)?;
         for (&name, stored) in &context.checkpoints {
             if stored.is_none() && self.keeps_newer(&context, &scope.root.join(name), &mut draft) {
                 continue;
             }
             let mut offsets = stored.clone().unwrap_or_default();
-            offsets.retain(|_, offset| *offset >= Offset::ZERO);
+            offsets.retain(|id, offset| *offset >= Offset::ZERO && !missing.contains(id));
             for (id, &end) in &context.ends {
                 if offsets.get(id).is_some_and(|&offset| offset > end) {
                     // A log start at the end would delete every record, and a cleaner offset there would skip them.
@@ -262,6 +263,39 @@ impl Repair {
         }
         let replay = context.replay;
         Ok(self.finish(scope, draft, replay))
+    }
+
+    /// Reports the partitions that have a recovery point but no folder, and returns them so that the checkpoints forget them.
+    fn plan_missing_folders(
+        &self,
+        context: &Context<'_>,
+        draft: &mut Draft,
+    ) -> Result<BTreeSet<TopicPartition>> {
+        let mut missing = BTreeSet::new();
+        // A newer Kafka may have given a folder a name that this release does not know.
+        if context.scope.single || context.config.as_ref().is_some_and(ConfigResolver::is_newer_node) {
+            return Ok(missing);
+        }
+
+        for (id, end) in context.snapshot.checkpointed_without_folder(&context.snapshot.folders()?) {
+            let name = id.to_string();
+            let has_folder =
+                |dir: &PathBuf| matches!(self.backend.names().stat(&dir.join(&name)), Ok(Some(_)));
+            // The replay of a journal creates a folder that has records in it.
+            if has_folder(&context.scope.root) {
+                continue;
+            }
+
+            if !self.other_dirs.iter().any(has_folder) {
+                let starts = context.checkpoints[LOG_STARTS].as_ref();
+                let start = starts.and_then(|starts| starts.get(&id)).copied().unwrap_or_default();
+                let message =
+                    "the folder is missing; put it back first, unless it was moved or deleted on purpose";
+                draft.range(StepKind::Lost, &context.scope.root.join(&name), start..end, message);
+            }
+            missing.insert(id);
+        }
+        Ok(missing)
     }
 
     /// Returns whether a side file has a newer format, and notes that in `draft`. Other steps report an unreadable file.

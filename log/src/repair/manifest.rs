@@ -218,6 +218,9 @@ fn ids_of_folders(
     let mut ids = BTreeMap::new();
     let mut is_new = BTreeMap::new();
     for folder in snapshot.folders()?.into_iter().filter(|folder| folder.kind == DirKind::Current) {
+        if folder.state == FolderState::Lost {
+            continue;
+        }
         if let Some(id) = read_topic_id(backend, &folder.path)? {
             ids.entry(folder.partition.topic).or_insert(id);
             continue;

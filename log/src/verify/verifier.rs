@@ -207,8 +207,11 @@ impl<'a> Verifier<'a> {
         let mut folders = snapshot.folders()?;
         for (partition, _) in snapshot.checkpointed_without_folder(&folders) {
             let message = "the partition has a recovery point but no folder; its records are lost unless it was moved or deleted";
+            // A newer Kafka may have given the folder a name that this release does not know.
+            let is_certain = !directory.config().is_some_and(ConfigResolver::is_newer_node);
             report.add(
-                Finding::new(Problem::MissingLog, &dir.join(partition.to_string()), message).error_if(false),
+                Finding::new(Problem::MissingLog, &dir.join(partition.to_string()), message)
+                    .error_if(is_certain),
             );
         }
         if broker.is_none()

@@ -150,7 +150,9 @@ fn all_commands_agree_on_missing_offsets() {
     for (case, change, verdicts) in some(2, cases) {
         let f = Fixture::new();
         f.fill("t-0", 1);
+        f.remove_manifest();
         change(&f);
+        f.remove_manifest();
         check(&f, case, "t-0", verdicts[0]);
         f.mark_as_broker();
         check(&f, &format!("{case} (broker)"), "t-0", verdicts[1]);

@@ -28,6 +28,7 @@ use crate::inspect::rolling::is_rolling_log;
 use crate::kafka::config::{ConfigResolver, ConfigSources};
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
+use crate::kafka::partition::open::Checkpoint;
 use crate::kafka::topic_name::parse_dir_name;
 use crate::own_files::{MANIFEST, TOPIC_CHANGES};
 
@@ -132,6 +133,24 @@ impl Partition {
         // An unreadable checkpoint is no evidence.
         let end = RollingLog::checkpointed_end(&*self.backend, &self.dir).ok()??;
         is_rolling_log(&*self.backend, &self.dir).then_some(end)
+    }
+
+    /// Returns the checkpoint of a log without a data directory. An unreadable one is no evidence.
+    pub(super) fn own_checkpoint(&self) -> Option<Checkpoint> {
+        if self.is_file {
+            return None;
+        }
+        Checkpoint::read(&*self.backend, &self.dir).ok()?
+    }
+
+    /// Returns the offset up to which a checkpoint now shows that the log was synced. A store has its manifest instead.
+    pub(super) fn checkpointed_end(&self, layout: &Layout) -> Result<Option<Offset>, Error> {
+        if self.snapshot()?.is_some_and(|(snapshot, _)| snapshot.stored.is_sealed) {
+            return Ok(None);
+        }
+
+        let recovery_point = self.checkpoint(RECOVERY_POINTS).ok().flatten();
+        Ok(recovery_point.or_else(|| self.rolling_end()).or_else(|| end_in(self.own_checkpoint()?, layout)))
     }
 
     /// Converts the error of a call on the folder itself, which a writer may have deleted.
@@ -297,17 +316,18 @@ impl Partition {
             return Err(ReadError::Log(loss.clone().into()));
         }
 
-        let no_segments = || ReadError::NoSegments { dir: self.dir.clone() };
-        let Some((snapshot, _)) = self.snapshot().map_err(ReadError::Log)? else { return Err(no_segments()) };
-
         // The checkpoints of a store can still describe a deleted topic.
-        let is_store = snapshot.stored.is_sealed;
+        let snapshot = self.snapshot().map_err(ReadError::Log)?;
+        let is_store = snapshot.as_ref().is_some_and(|(snapshot, _)| snapshot.stored.is_sealed);
         if let Some(end) =
             reached.filter(|&end| !is_store && end > layout.start() && self.topic_id() == topic_id)
         {
             let cause = format!("all segments are missing, but the log had reached offset {end}; {REMEDY}");
             return Err(ReadError::Log(Error::Lost { path: self.dir.clone(), cause }));
         }
+
+        let no_segments = || ReadError::NoSegments { dir: self.dir.clone() };
+        let Some((snapshot, _)) = snapshot else { return Err(no_segments()) };
 
         // Only a store writes the leader epochs before the first segment.
         let has_no_history =
@@ -347,4 +367,13 @@ impl Partition {
         let ((parent, id), start) = (self.parent.as_ref()?, self.checkpoint(LOG_STARTS).ok()?);
         gap::judge_start(&*self.backend, parent, start, first, || gap::is_local(self.config().as_ref(), id))
     }
+}
+
+/// Returns the offset that the records must reach according to a log's own `checkpoint`.
+///
+/// A log that is as its close has left it needs none. A truncation inside a batch leaves its end above the last record.
+pub(super) fn end_in(checkpoint: Checkpoint, layout: &Layout) -> Option<Offset> {
+    let is_as_closed =
+        layout.segments.last().is_some_and(|last| checkpoint.is_closed_at(last.base, last.size));
+    (!is_as_closed).then(|| checkpoint.recovery_point())
 }

@@ -15,12 +15,13 @@ use super::event::{ReadError, ReadEvent, ReadWarning, Result};
 use super::history::History;
 use super::intact::{Evidence, Intact};
 use super::layout::{CHANGE_RETRIES, Layout, SegmentFile};
-use super::partition::Partition;
+use super::losses::REMEDY;
+use super::partition::{Partition, end_in};
 use super::scanner::Step;
 use super::tail::Loaded;
 use super::{gaps, journal, offloaded, search};
+use crate::error::Error;
 use crate::kafka::partition::Log;
-use crate::kafka::partition::open::Checkpoint;
 use crate::sync::Mutex;
 
 /// Apparent damage is read again this many times, because the buffered bytes can be older than a flush or a truncation.
@@ -140,9 +141,12 @@ impl LogReader {
         let topic_id = partition.topic_id();
         let recovery_point = partition.checkpoint(RECOVERY_POINTS).ok().flatten().max(partition.durable_end);
         let closed_end = recovery_point.or_else(|| partition.rolling_end());
+        let own = closed_end.is_none().then(|| partition.own_checkpoint()).flatten();
         let layout = retry(|| partition.next_layout(&Layout::default()))?;
+        let closed_end = closed_end.or_else(|| end_in(own?, &layout));
         if layout.segments.is_empty() && !partition.trusts(&layout) {
-            partition.check_unwritten(&layout, topic_id, recovery_point)?;
+            let reached = recovery_point.or(own.map(|own| own.recovery_point()));
+            partition.check_unwritten(&layout, topic_id, reached)?;
         }
 
         Ok(LogReader {
@@ -396,8 +400,7 @@ impl LogReader {
             return Ok(());
         };
 
-        // An unreadable checkpoint is no evidence.
-        let checkpoint = Checkpoint::read(&*self.partition.backend, self.dir()).ok().flatten();
+        let checkpoint = self.partition.own_checkpoint();
         let known = checkpoint.map_or(known, |checkpoint| known.max(checkpoint.recovery_point()));
         if end <= known {
             self.durable = Some(known);
@@ -454,14 +457,30 @@ impl LogReader {
     ///
     /// # Errors
     /// Fails with [`ReadError::InvalidSegment`] if a valid batch follows, or if the file ends inside its first batch.
-    /// In a store, also fails if the manifest shows that the end of the log is lost.
+    /// Fails with [`Error::Lost`](crate::Error::Lost) if the manifest or a checkpoint shows that the end of the log is lost.
     pub fn check_tail(&self) -> Result<(), ReadError> {
         self.check_tail_with(true)?;
+        self.check_end()
+    }
 
+    /// Fails if the reader has reached the end, and later offsets were durable. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn check_end(&self) -> Result<(), ReadError> {
         let Some(ReadWarning::MissingTail(offsets)) = &self.end_warning else { return Ok(()) };
-        match self.partition.losses.iter().find(|loss| loss.overlaps(&(self.next..offsets.end))) {
-            Some(loss) => Err(ReadError::Log(loss.clone().into())),
-            None => Ok(()),
+        if let Some(loss) = self.partition.losses.iter().find(|loss| loss.overlaps(&(self.next..offsets.end)))
+        {
+            return Err(ReadError::Log(loss.clone().into()));
+        }
+
+        // The writer may have truncated the log since the reader was opened, and a producer snapshot proves no sync.
+        let checkpointed = self.partition.checkpointed_end(&self.layout).map_err(ReadError::Log)?;
+        match checkpointed.map(|end| end.min(offsets.end)).filter(|&end| end > self.next) {
+            Some(end) if self.log_end_offset()? < end => {
+                let cause =
+                    format!("the log ends at offset {}, but was durable up to {end}; {REMEDY}", self.next);
+                Err(ReadError::Log(Error::Lost { path: self.partition.dir.clone(), cause }))
+            }
+            _ => Ok(()),
         }
     }
 

@@ -1,0 +1,160 @@
+//! Finds the losses that a directory's own evidence proves, without reading its records.
+//!
+//! A command that covers a whole directory or partition ends with [`report`], so that it does not succeed over a loss that
+//! its own reads did not reach.
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+
+use kseg_io_backends::StdBackend;
+use kseg_log::file_scan::image::DirSnapshot;
+use kseg_log::{ConfigSources, DirKind, ReadError, ReadEvent, ReadWarning, TopicPartition, own_files};
+
+use crate::changes::{Change, Kind};
+use crate::config::newer_node;
+use crate::data_dir::Access;
+use crate::error::{Error, Result};
+use crate::target::{Partition, Target};
+use crate::{read, ui};
+
+/// Prints the losses in `target`, or only in its `topics` if there are any. Returns whether there are none.
+pub(crate) fn report(target: &Target, topics: &[String]) -> Result<bool> {
+    let losses = find(target, |partition| topics.is_empty() || topics.contains(&partition.topic))?;
+    losses.iter().for_each(|loss| loss.report(Access::ReadOnly));
+    Ok(losses.is_empty())
+}
+
+/// Returns the losses of the `selected` partitions in `target`.
+pub(crate) fn find(target: &Target, selected: impl Fn(&TopicPartition) -> bool) -> Result<Vec<Change>> {
+    match target {
+        Target::File(_) => Ok(Vec::new()),
+        Target::Partition(partition) => Ok(of_log(&partition.path)),
+        Target::DataDir { path, partitions } => of_directory(path, partitions, selected),
+    }
+}
+
+/// Compares the folders with the manifest or Kafka's checkpoints. It opens only the logs that have other evidence.
+fn of_directory(
+    root: &Path,
+    partitions: &[Partition],
+    selected: impl Fn(&TopicPartition) -> bool,
+) -> Result<Vec<Change>> {
+    let mut losses = missing_folders(root, &selected)?;
+
+    let disk = StdBackend::new();
+    let snapshot = DirSnapshot::load(&disk, root)?.assume_store(&disk)?;
+    for partition in partitions.iter().filter(|partition| partition.kind == DirKind::Current) {
+        let Some(id) = partition.id.as_ref().filter(|id| selected(id)) else { continue };
+        if !partition.path.is_dir() {
+            continue;
+        }
+
+        if has_own_evidence(&partition.path) {
+            losses.extend(of_log(&partition.path));
+            continue;
+        }
+        for loss in snapshot.partition_losses(&disk, id)?.into_iter().filter(|loss| !loss.offsets.is_empty())
+        {
+            let (start, end) = (loss.offsets.start, loss.offsets.end);
+            let message = format!("offsets {start} to {} are missing; {}", end.get() - 1, remedy(root));
+            losses.push(Change::new(Kind::Missing, &loss.path, message).offsets(start, Some(end)));
+        }
+    }
+    Ok(losses)
+}
+
+/// Returns whether `folder` has the checkpoint of a lone log, or an index without its `.log` file.
+fn has_own_evidence(folder: &Path) -> bool {
+    let entries = folder.read_dir().into_iter().flatten().flatten();
+    let names = HashSet::<PathBuf>::from_iter(entries.map(|entry| entry.file_name().into()));
+
+    let is_orphan = |name: &PathBuf| {
+        name.extension().is_some_and(|extension| extension == "index")
+            && !names.contains(&name.with_extension("log"))
+    };
+    names.contains(Path::new(own_files::STATE)) || names.iter().any(is_orphan)
+}
+
+/// Returns the `selected` partitions that had records and have no folder in the data directory `root`.
+pub(crate) fn missing_folders(
+    root: &Path,
+    selected: impl Fn(&TopicPartition) -> bool,
+) -> Result<Vec<Change>> {
+    let disk = StdBackend::new();
+    let missing = DirSnapshot::load(&disk, root)?.missing_folders(&disk)?;
+    // A newer Kafka may have given a folder a name that this release does not know.
+    if missing.is_empty() || newer_node(root, &ConfigSources::default()).is_some() {
+        return Ok(Vec::new());
+    }
+
+    let mut losses = Vec::new();
+    for (partition, end) in missing {
+        if selected(&partition) {
+            let message = format!(
+                "the folder is missing, but the partition had records up to offset {end}; {}",
+                remedy(root)
+            );
+            losses.push(Change::new(Kind::Missing, &root.join(partition.to_string()), message));
+        }
+    }
+    Ok(losses)
+}
+
+/// Returns the losses before, between and after the segments in `folder`. A read of the records reports damage.
+pub(crate) fn of_log(folder: &Path) -> Vec<Change> {
+    let warnings = match read_ends(folder) {
+        Ok(warnings) => warnings,
+        Err(ReadError::Log(kseg_log::Error::Lost { path, cause, .. })) => {
+            return vec![Change::new(Kind::Missing, &path, cause)];
+        }
+        Err(_) => return Vec::new(),
+    };
+
+    let mut losses = Vec::new();
+    for warning in warnings {
+        if let ReadWarning::MissingSegment { from, until } = warning {
+            let message = format!("{warning}; {}", remedy(folder));
+            losses.push(Change::new(Kind::Missing, folder, message).offsets(from, until));
+        }
+    }
+    losses
+}
+
+/// Reads the start of the log and the end of each segment, and returns the reader's warnings.
+fn read_ends(folder: &Path) -> Result<Vec<ReadWarning>, ReadError> {
+    let mut reader = read::inspect(folder)?;
+    let mut warnings = Vec::from_iter(reader.gaps().flatten());
+    while let Ok(Some(ReadEvent::Warning(warning))) = reader.next_event() {
+        warnings.push(warning);
+    }
+
+    if let Ok(end) = reader.log_end_offset() {
+        reader.seek(end)?;
+        while let Some(ReadEvent::Warning(warning)) = reader.next_event()? {
+            warnings.push(warning);
+        }
+        reader.check_end()?;
+    }
+
+    let mut distinct = Vec::new();
+    for warning in warnings {
+        if !distinct.contains(&warning) {
+            distinct.push(warning);
+        }
+    }
+    Ok(distinct)
+}
+
+/// Passes each of `losses` to `report`, and fails if there are any. `path` is what the command was about to change.
+pub(crate) fn refuse(losses: Vec<Change>, path: &Path, report: impl FnMut(Change)) -> Result<()> {
+    if losses.is_empty() {
+        return Ok(());
+    }
+
+    losses.into_iter().for_each(report);
+    Err(Error::invalid(path, "durable records are missing, so the command did not continue"))
+}
+
+fn remedy(path: &Path) -> String {
+    format!("put the files back, or accept the loss with `kseg repair {}`", ui::shell_word(path))
+}
