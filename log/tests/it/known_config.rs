@@ -112,10 +112,11 @@ fn unset_retention_keeps_everything_in_a_standalone_directory() {
 }
 
 #[test]
-fn explicit_seven_days_replace_a_saved_default() {
+fn explicit_seven_days_replace_a_saved_default_and_survive_a_restart() {
     let bench = standalone();
     assert_eq!(retained(&bench, &open(&bench), &[("log.retention.ms", "-1")]), 10);
     assert_eq!(retained(&bench, &open(&bench), &[("log.retention.hours", "168")]), 0);
+    assert_eq!(open(&bench).config_of("t").unwrap().retention_ms, 604_800_000);
 }
 
 #[test]

@@ -185,7 +185,7 @@ fn limits_apply_long_before_a_segment_is_full() {
 
 #[test]
 fn topics_from_kseg_log_expire_only_if_retention_was_set() {
-    for (default_ms, expected) in [(7 * 86_400_000, 1), (30 * 86_400_000, 0)] {
+    for (default_ms, expected) in [(LogConfig::UNSET, 1), (7 * 86_400_000, 0), (30 * 86_400_000, 0)] {
         let backend = memory();
         let mut options = LogDirOptions::new(backend.clone());
         options.config.retention_ms = default_ms;

@@ -19,6 +19,8 @@ use crate::own_files;
 pub(crate) const CONFIG_FILE: &str = own_files::CONFIG;
 const SIZE_MAX: u64 = 64 * 1024 * 1024;
 const VERSION: u32 = 1;
+/// The shortest retention time that is saved among the directory defaults.
+const SAVED_RETENTION_MS_MIN: i64 = 7 * 24 * 60 * 60 * 1000;
 
 /// The contents of the file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -28,7 +30,7 @@ pub(crate) struct SavedConfig {
     /// Whether a partition's folder had [settings of its own](super::folder_settings) at the last open.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_folder_settings: bool,
-    /// Directory defaults that protect records.
+    /// The directory defaults that [`update_defaults`](Self::update_defaults) has kept.
     pub(crate) defaults: Settings,
     /// Topics created in a broker's directory, with their ids. The cluster has no configuration for them.
     pub(super) local_topics: BTreeMap<String, String>,
@@ -223,7 +225,8 @@ impl SavedConfig {
 
     /// Replaces the saved defaults for which the caller has `passed` another value.
     ///
-    /// Only values that protect records are saved. A limit would keep deleting after the caller stopped passing it.
+    /// Only values that protect records are saved, and a retention time of a week or more. A tighter limit would keep deleting
+    /// recent records after the caller stopped passing it.
     pub(super) fn update_defaults(&mut self, passed: &Settings) {
         for (key, value) in passed {
             if self.defaults.get(key) == Some(value) {
@@ -232,7 +235,8 @@ impl SavedConfig {
             self.defaults.remove(key);
 
             let Ok(config) = LogConfig::from_pairs([(key.as_str(), value.as_str())]) else { continue };
-            if is_protective(key, &config) {
+            let is_long_limit = key == "retention.ms" && config.retention_ms >= SAVED_RETENTION_MS_MIN;
+            if is_long_limit || is_protective(key, &config) {
                 // Compaction removes records too, so only the absence of retention is saved.
                 let value = if key == POLICY { "" } else { value };
                 self.defaults.insert(key.clone(), value.to_owned());

@@ -22,7 +22,7 @@ pub struct LogDirOptions {
     pub backend: Arc<dyn Backend>,
     /// Defaults for all topics. They never enable cleanup of a broker's topic whose own settings are unknown.
     ///
-    /// A standalone directory saves the values that protect records, but no retention limit. They apply until the key is
+    /// A standalone directory saves the values that protect records, and a retention time of a week or more. They apply until the key is
     /// [set](LogConfig#keys-that-are-set) again or [`LogDir::clear_saved_config`](crate::LogDir::clear_saved_config) is
     /// called.
     pub config: LogConfig,
