@@ -201,10 +201,16 @@ impl DataDir {
     }
 
     /// Shuts the directory down cleanly and reports the other replayed logs and the removed partition folders.
+    ///
+    /// Fails if the replay has found a loss.
     pub(crate) fn close(self) -> Result<()> {
+        let mut has_loss = false;
         for partition in self.replayed.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             if let Ok(Some(log)) = self.dir.get(partition) {
-                changes::from_recovery(&log, Vec::new()).iter().for_each(|change| change.report(self.access));
+                for change in changes::from_recovery(&log, Vec::new()) {
+                    has_loss |= change.is_loss();
+                    change.report(self.access);
+                }
             }
         }
         let closed = self.dir.shutdown();
@@ -218,7 +224,13 @@ impl DataDir {
                 .report(self.access);
             }
         }
-        closed?.failed.into_iter().next().map_or(Ok(()), |(_, error)| Err(Error::from(error)))
+        if let Some((_, error)) = closed?.failed.into_iter().next() {
+            return Err(error.into());
+        }
+        if has_loss {
+            return Err(Error::invalid(self.dir.path(), "records are missing").or_remedy("run `kseg repair`"));
+        }
+        Ok(())
     }
 }
 

@@ -168,7 +168,7 @@ fn append_refuses_a_loss_and_keeps_its_evidence() {
 
 #[test]
 fn only_a_repair_cuts_durable_records_at_damage() {
-    for owner in [Owner::Tool, Owner::KilledBroker] {
+    for owner in [Owner::Tool, Owner::Broker] {
         let fixture = filled(owner);
         fixture.run("append d/t-0 -q --timestamps field", "1600000000030\tlast\n", 0);
         fixture.remove("d/.kafka_cleanshutdown");

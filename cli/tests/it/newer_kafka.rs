@@ -384,7 +384,7 @@ fn data_under_an_unknown_name_is_not_lost_on_a_newer_node() {
     let f = with_records(&[LEVEL_99]);
     shell(&f, "mv data/orders-1 data/orders-1.v2");
     assert!(!f.ok(&format!("doctor {NODE}")).out.contains("restore"));
-    assert_has(&f.ok("cat data -t orders").err, "orders-1.v2: skipped");
+    assert_has(&f.run("cat data -t orders", "", 1).err, "orders-1.v2: skipped");
 
     let f = with_records(&[LEVEL_99]);
     shell(&f, &format!("mv {TRANSACTION} {TRANSACTION}2"));
