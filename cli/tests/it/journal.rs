@@ -278,19 +278,16 @@ fn repair_replays_the_rest_of_a_damaged_journal_and_keeps_it() {
 }
 
 #[test]
-fn every_command_that_drops_a_damaged_last_frame_reports_it() {
-    for (command, expected) in
-        some(1, [("repair d --write", "1 offset lost"), ("append d/t-1", "invalid last frame")])
-    {
-        let f = power_lost();
-        edit(&f, JOURNAL, |bytes| bytes[5 * 4096 + 100] ^= 1);
-        assert_eq!(codes(&f, "d"), ["K091", "K090"]);
-        assert_eq!(f.count("t-1"), 15);
-
-        let printed = f.ok(command);
-        assert_has(&(printed.out + &printed.err), expected);
-        assert_repaired(&f, 0..14);
+fn only_a_repair_drops_a_damaged_last_frame() {
+    let f = power_lost();
+    edit(&f, JOURNAL, |bytes| bytes[5 * 4096 + 100] ^= 1);
+    assert_eq!(codes(&f, "d"), ["K091", "K090"]);
+    for command in ["cat d/t-1", "append d/t-1"] {
+        assert_has(&f.run(command, "", 1).err, "kseg repair");
     }
+
+    assert_has(&f.ok("repair d --write").out, "1 offset lost");
+    assert_repaired(&f, 0..14);
 }
 
 /// Commits the entries to a new journal of `size` bytes.
