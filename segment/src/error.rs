@@ -62,6 +62,14 @@ pub enum Error {
         /// A description of the problem.
         what: String,
     },
+    /// A [`RollingLog`](crate::RollingLog) lacks records that were durable, or its files contradict each other. Nothing was changed.
+    #[non_exhaustive]
+    Lost {
+        /// The `.log` file, or the folder of the log.
+        path: PathBuf,
+        /// A description of the loss and its remedy.
+        cause: String,
+    },
     /// The segment has been closed.
     Closed {
         /// The `.log` file.
@@ -88,7 +96,7 @@ impl Error {
             Error::OffsetOverflow { .. } => "LogSegmentOffsetOverflowException",
             Error::TooLarge { adding: 0, .. } | Error::Newer { .. } => "KafkaException",
             Error::TooLarge { .. } | Error::InvalidArgument { .. } => "IllegalArgumentException",
-            Error::Closed { .. } => "KafkaStorageException",
+            Error::Closed { .. } | Error::Lost { .. } => "KafkaStorageException",
         }
     }
 
@@ -132,6 +140,7 @@ impl fmt::Display for Error {
             ),
             Error::Newer { path, source } => write!(f, "{}: {source}; use a newer kseg", path.display()),
             Error::InvalidArgument { what } => f.write_str(what),
+            Error::Lost { path, cause } => write!(f, "{}: {cause}", path.display()),
             Error::Closed { path } => write!(f, "{}: the segment is closed", path.display()),
         }
     }

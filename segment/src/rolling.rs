@@ -2,13 +2,16 @@
 //!
 //! A segment and its name are durable before the next one is created. Only the last segment therefore needs recovery.
 //! Its name is also durable before its indexes are created, so an index without a `.log` file proves a loss.
+//! The [checkpoint] claims a batch only after its sync, and gives it up before its removal.
 
 mod checkpoint;
 mod cursor;
 mod directory;
+mod losses;
 mod recover;
 mod shrink;
 
+use std::cmp::Ordering;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,8 +20,10 @@ use bytes::{Bytes, BytesMut};
 use kseg_format::{Batch, BatchHeader, BatchMut, DecodeError, Expected, Found, Offset, Place};
 use kseg_io_backends::{Backend, DirAnchor, Held, Verdict};
 
+use self::checkpoint::{Checkpoint, Claim};
 use self::cursor::{Cursor, Cursors};
-use self::directory::{last_segment, open_segments};
+use self::directory::Listing;
+use self::losses::unless_corrupt;
 use self::recover::recover;
 use crate::config::{MAX_SEGMENT_SIZE, SegmentConfig};
 use crate::error::{Error, Result};
@@ -38,8 +43,8 @@ const NO_TIME: i64 = 0;
 /// It has no retention policy, compaction, transactions or high watermark. Use `kseg-log` for those. The [first page](crate) shows
 /// how to write, reopen, read and free a log.
 ///
-/// A close, or a drop after a flush, records the end of the log in the file `kseg-rolling-checkpoint`. Recovery starts there, so
-/// it does not mistake earlier damage for the remains of a crash.
+/// Each flush records what the log holds in the file `kseg-rolling-checkpoint`, without another sync. An open therefore does not
+/// mistake damage for the remains of a crash, or a lost segment for a deleted one.
 #[derive(Debug)]
 pub struct RollingLog {
     sealed: Vec<Segment>,
@@ -54,23 +59,27 @@ pub struct RollingLog {
     is_dir_synced: bool,
     /// Whether a truncation has failed, so that the end of the log is unknown.
     is_truncating: bool,
-    /// Whether all batches were flushed since the last checkpoint.
-    is_checkpoint_due: bool,
+    /// Whether all batches were flushed since the last resume point.
+    is_resume_point_due: bool,
+    /// The durable contents of the log, once the name of the active segment is durable.
+    claim: Claim,
+    checkpoint: Checkpoint,
     cursors: Cursors,
     /// Declared last, so that it is released after the files.
     _lock: Box<dyn Held>,
 }
 
 impl RollingLog {
-    /// Opens or creates the log in `dir`, and recovers its last segment. [`cut`](Self::cut) reports any truncation.
+    /// Opens or creates the log in `dir`, and recovers its last segment. [`cut`](Self::cut) reports the truncation of
+    /// an interrupted write.
     ///
     /// A segment grows to at most `segment_bytes`, and a larger batch gets a segment of its own. The log locks `dir`, and shares
     /// a lock on the file `.lock` in its parent.
     ///
     /// # Errors
     /// - [`Error::InvalidArgument`] if `segment_bytes` is 0 or above [`MAX_SEGMENT_SIZE`], or if `dir` has state of Kafka or
-    ///   `kseg-log` that this type would not maintain. Also if offsets would be reused, because the last segment is lost, lacks batches or
-    ///   overlaps the one before it.
+    ///   `kseg-log` that this type would not maintain.
+    /// - [`Error::Lost`] if flushed records are missing, or are damaged in the last segment. `kseg repair` accepts the loss.
     /// - [`Error::Io`] if another writer has the lock.
     /// - The errors of [`Segment::recover`].
     pub fn open(
@@ -93,23 +102,40 @@ impl RollingLog {
         let backend = anchor.wrap(backend);
         let names = backend.names();
 
-        let point = checkpoint::read(names, dir)?;
-        let mut sealed = open_segments(&backend, dir, &config, point)?;
+        let listing = Listing::read(names, dir)?;
+        listing.check_owner(dir)?;
+        finish_evictions(&*backend, dir)?;
+        let found = checkpoint::read(names, dir)?;
+        losses::check(&*backend, dir, &listing, found.as_ref())?;
+
+        let open =
+            |&(base, size)| Segment::open(Arc::clone(&backend), dir, base, config.clone(), NO_TIME, size);
+        let mut sealed = listing.segments.iter().map(open).collect::<Result<Vec<_>>>()?;
+        let mut resume = found.and_then(|claim| claim.resume);
         let (active, next_offset, cut) = match sealed.pop() {
             Some(last) => {
                 names.sync_dir(dir)?;
-                finish_evictions(&*backend, dir)?;
+                resume.take_if(|point| point.base_offset() != last.base_offset());
 
-                let recovered = recover(&last, point)?;
+                let recovered = recover(&last, resume)?;
                 last.activate()?;
                 // The sync of a truncation may have failed, so that a power loss would bring its batches back.
                 last.flush(false)?;
                 (last, recovered.next_offset, recovered.cut)
             }
-            None => (Segment::create(backend, dir, Offset::ZERO, config, NO_TIME)?, Offset::ZERO, None),
+            None => {
+                let first = Segment::create(Arc::clone(&backend), dir, Offset::ZERO, config, NO_TIME)?;
+                names.sync_dir(dir)?;
+                (first, Offset::ZERO, None)
+            }
         };
 
-        let is_rolling = has_damaged_header(&active, next_offset)?;
+        let claim = Claim { resume, ..Claim::new(&sealed, &active, active.size(), next_offset) };
+        let mut checkpoint = Checkpoint::open(&backend, dir)?;
+        if found != Some(claim) {
+            checkpoint.raise_durably(claim)?;
+        }
+
         Ok(RollingLog {
             sealed,
             active,
@@ -117,36 +143,44 @@ impl RollingLog {
             segment_bytes,
             next_offset,
             cut,
-            is_rolling,
+            is_rolling: false,
             is_truncating: false,
-            is_checkpoint_due: false,
+            is_resume_point_due: false,
+            claim,
+            checkpoint,
             cursors: Cursors::new(),
-            is_dir_synced: false,
+            is_dir_synced: true,
             _lock: lock,
         })
     }
 
-    /// Returns the end offset that the log in `dir` had at its last close, or `None` without a valid checkpoint.
+    /// Returns the end offset that the log in `dir` had at its last flush, or `None` without a valid checkpoint.
+    ///
+    /// After a power loss, it can be that of an earlier flush.
     ///
     /// # Errors
-    /// [`Error::Io`] if the checkpoint cannot be read.
+    /// Fails if the checkpoint cannot be read.
     pub fn checkpointed_end(backend: &dyn Backend, dir: &Path) -> Result<Option<Offset>> {
-        Ok(checkpoint::read(backend.names(), dir)?.map(|point| point.next_offset()))
+        Ok(checkpoint::read(backend.names(), dir)?.map(|claim| claim.end))
     }
 
-    /// Returns whether `dir` has the checkpoint of such a log, and has lost its last segment or a part that was closed. Reads no batch.
+    /// Returns the base offsets of the first and the last segment that the log in `dir` must have, if its checkpoint has them.
     ///
     /// # Errors
-    /// [`Error::Io`] if the checkpoint cannot be read, or `dir` cannot be listed.
-    pub fn has_lost_end(backend: &dyn Backend, dir: &Path) -> Result<bool> {
-        if backend.names().stat(&dir.join(checkpoint::NAME))?.is_none() {
-            return Ok(false);
-        }
+    /// Fails if the checkpoint cannot be read.
+    pub fn checkpointed_segments(backend: &dyn Backend, dir: &Path) -> Result<Option<[Offset; 2]>> {
+        let claim = checkpoint::read(backend.names(), dir)?;
+        Ok(claim.and_then(|claim| Some([claim.sealed?.start, claim.base])))
+    }
 
-        let closed = checkpoint::read(backend.names(), dir)?;
-        let closed = closed.map(|point| (point.base_offset(), point.position()));
-        let last = last_segment(backend, dir)?;
-        Ok(last.is_none() || last < closed)
+    /// Checks the log in `dir` for the losses that fail an [`open`](Self::open). Changes nothing. The log must have no writer.
+    ///
+    /// # Errors
+    /// [`Error::Lost`] for such a loss, or [`Error::Io`] if a file cannot be read.
+    pub fn check(backend: &dyn Backend, dir: &Path) -> Result<()> {
+        let listing = Listing::read(backend.names(), dir)?;
+        let claim = checkpoint::read(backend.names(), dir)?;
+        losses::check(backend, dir, &listing, claim.as_ref())
     }
 
     /// Returns the truncation that [`open`](Self::open) performed, if any.
@@ -180,7 +214,7 @@ impl RollingLog {
             self.roll()?;
         }
 
-        self.is_checkpoint_due = false;
+        self.is_resume_point_due = false;
 
         // The batch stays in the segment if only its index entry fails.
         let size = self.active.size();
@@ -202,7 +236,10 @@ impl RollingLog {
         self.sealed.push(std::mem::replace(&mut self.active, next));
         self.is_dir_synced = false;
         self.is_rolling = false;
-        self.sync_name()
+        self.claim = Claim::new(&self.sealed, &self.active, 0, self.next_offset);
+
+        self.sync_name()?;
+        self.checkpoint.raise_durably(self.claim)
     }
 
     /// Makes the name of the active segment durable.
@@ -216,12 +253,12 @@ impl RollingLog {
 
     /// Returns the batch that contains `offset`, or `None` if that offset has not been appended yet.
     ///
-    /// The caller verifies the checksum, with [`Batch::verify`], and skips any records below `offset`. Up to eight sequential
-    /// scans are buffered.
+    /// [`Batch::verify`] and [`Batch::records`] verify its checksum. The caller skips any records below `offset`. Up to eight
+    /// sequential scans are buffered.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if no segment has the offset, as after the removal of a file. [`Error::Corrupt`] if the
-    /// batch's offsets overlap those of the next one. Otherwise, the errors of [`Segment::read`].
+    /// batch's offsets do not lead up to those of the next one. Otherwise, the errors of [`Segment::read`].
     pub fn read(&self, offset: Offset) -> Result<Option<Bytes>> {
         self.check_usable()?;
         if offset >= self.next_offset {
@@ -275,31 +312,31 @@ impl RollingLog {
     /// Makes all appended batches durable.
     ///
     /// # Errors
-    /// [`Error::Io`] if a sync fails. Reopen the log then.
+    /// [`Error::Io`] if a sync fails, or another program has removed, renamed or replaced the last segment. Reopen the log then.
     pub fn flush(&mut self) -> Result<()> {
         self.check_usable()?;
         self.sync_name()?;
         self.active.flush(false)?;
         self.active.check_name()?;
-        self.is_checkpoint_due = true;
-        Ok(())
+
+        self.is_resume_point_due = true;
+        self.claim.position = self.active.size();
+        self.claim.end = self.next_offset;
+        self.checkpoint.raise(self.claim)
     }
 
-    /// Records the end of a flushed log, unless its last batches are damaged or the disk is full.
-    fn save_checkpoint(&mut self) -> Result<()> {
-        assert!(self.is_checkpoint_due, "only durable batches are recorded");
-        self.is_checkpoint_due = false;
+    /// Syncs the checkpoint of a flushed log. Unless the disk is full, the next open need not rebuild the indexes.
+    fn save_resume_point(&mut self) -> Result<()> {
+        assert!(self.is_resume_point_due, "only durable batches are recorded");
+        self.is_resume_point_due = false;
 
-        let point = self.active.resume_point()?;
-        let Some(point) = point.filter(|point| point.next_offset() == self.next_offset) else {
-            return Ok(());
-        };
-
-        let names = self.active.backend.names();
-        match self.active.flush_indexes().and_then(|()| checkpoint::write(names, &self.dir, &point)) {
-            Err(error) if error.has_verdict(Verdict::NoSpace) => Ok(()),
-            saved => saved,
+        let point = self.active.resume_point()?.filter(|point| point.next_offset() == self.next_offset);
+        match self.active.flush_indexes() {
+            Ok(()) => self.claim.resume = point,
+            Err(error) if error.has_verdict(Verdict::NoSpace) => {}
+            Err(error) => return Err(error),
         }
+        self.checkpoint.raise_durably(self.claim)
     }
 
     /// Flushes the log, and trims unused space from its files.
@@ -308,7 +345,7 @@ impl RollingLog {
     /// The errors of [`flush`](Self::flush) and [`Segment::close`].
     pub fn close(mut self) -> Result<()> {
         self.flush()?;
-        self.save_checkpoint()?;
+        self.save_resume_point()?;
         self.active.close()?;
         self.sealed.iter().try_for_each(Segment::close)
     }
@@ -316,9 +353,9 @@ impl RollingLog {
 
 impl Drop for RollingLog {
     fn drop(&mut self) {
-        if self.is_checkpoint_due && !self.is_truncating && !panicking() {
-            // Without it, the next open recovers from the previous checkpoint.
-            let _ = self.save_checkpoint();
+        if self.is_resume_point_due && !self.is_truncating && !panicking() {
+            // Without it, the next open recovers from the previous one.
+            let _ = self.save_resume_point();
         }
     }
 }
@@ -340,20 +377,28 @@ fn has_damaged_header(segment: &Segment, end: Offset) -> Result<bool> {
     }
 }
 
-/// Checks that the batch at `position` ends before the next batch, or else before `end`.
+/// Checks that the batch at `position` ends where the next one starts, or else at `end`. No checksum covers a base offset.
 fn check_offsets(segment: &Segment, position: u64, end: Offset) -> Result<()> {
     let file = segment.log.open()?;
     let mut headers = Headers::new(&*file, position, segment.size());
     let Some((_, header)) = headers.next()? else { return Ok(()) };
+    let is_last = headers.position() == segment.size();
 
-    let end = match headers.next() {
-        Ok(Some((_, next))) => next.base_offset().unwrap_or(end),
-        Ok(None) | Err(Error::Corrupt { .. }) => end,
-        Err(error) => return Err(error),
+    let start =
+        |next: Option<(u64, BatchHeader)>| next.and_then(|(_, next)| next.base_offset()).unwrap_or(end);
+    let next = unless_corrupt(headers.next())?;
+    let expected = start(next);
+    let is_wrong = match (header.next_offset().cmp(&expected), next) {
+        (Ordering::Equal, _) => false,
+        (Ordering::Greater, _) => true,
+        // The gap can also come from a raised offset of the next batch, which then does not fit its own successor.
+        (Ordering::Less, Some((_, next))) => next.next_offset() == start(unless_corrupt(headers.next())?),
+        (Ordering::Less, None) => is_last,
     };
-    let last = header.last_offset();
-    if last >= end {
-        return Err(wrong_offset(segment, position, "last offset", segment.base_offset()..end, last));
+
+    if is_wrong {
+        let last = Offset::new(expected.get().saturating_sub(1));
+        return Err(wrong_offset(segment, position, "last offset", last..expected, header.last_offset()));
     }
     Ok(())
 }

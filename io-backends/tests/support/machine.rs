@@ -77,6 +77,12 @@ impl Machine {
         }
     }
 
+    /// Returns a copy of the disk after `loss`. [`Loss::Nothing`] is a kill.
+    #[allow(dead_code, reason = "not every simulation damages files")]
+    pub(crate) fn disk_after(&self, loss: Loss) -> PowerLoss {
+        self.disk.after(loss)
+    }
+
     /// Returns the machine after a power loss at this moment.
     pub(crate) fn rebooted(&self) -> Machine {
         let losses = [Loss::Nothing, Loss::Everything, Loss::Names, Loss::Bytes, Loss::Random(random())];

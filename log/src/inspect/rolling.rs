@@ -15,7 +15,7 @@ pub(crate) fn is_rolling_log(backend: &dyn Backend, dir: &Path) -> bool {
         return false;
     }
 
-    // A log that was never closed has no checkpoint.
+    // Before 0.2, a log got its checkpoint only at a close.
     let shared_files = [RECOVERY_POINTS, MetaProperties::FILE_NAME, TOPICS];
     !lacks(dir.join(ROLLING_CHECKPOINT))
         || shared_files.into_iter().all(|name| lacks(dir.with_file_name(name)))

@@ -161,10 +161,12 @@ impl Partition<'_> {
             let (id, first) = (producer.id(), producer.transaction_start().unwrap_or(end));
             side.note(StepKind::Advice, dir, format!("the transaction of producer {id} at offset {first} is still open; if its coordinator does not end it, use kafka-transactions.sh find-hanging and abort"));
         }
-        if self.resumed || !rewrites.is_empty() {
+        let changes_segments = self.resumed || !rewrites.is_empty();
+        if changes_segments {
             self.forget_sizes(&segments, &mut draft);
             draft.actions.extend(rewrites.into_iter().rev());
-
+        }
+        if changes_segments || !self.missing_segments().is_empty() {
             // It describes the old bytes, but may be the only record of their end until now. An empty one still identifies the log.
             let rolling_checkpoint = dir.join(ROLLING_CHECKPOINT);
             if files.backend.names().stat(&rolling_checkpoint)?.is_some_and(|stat| stat.len > 0) {

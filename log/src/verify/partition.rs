@@ -60,6 +60,8 @@ pub(super) struct Partition<'a> {
     orphans: BTreeSet<i64>,
     /// The offset up to which the checkpoint in the folder shows that the log was synced.
     own_end: Option<i64>,
+    /// Whether this is a `RollingLog` with a checkpoint. Its offsets have no gaps.
+    is_rolling: bool,
     /// The base offsets of segments that are being deleted or replaced.
     renamed: BTreeSet<i64>,
     epochs: Option<Vec<EpochEntry>>,
@@ -113,6 +115,7 @@ impl<'a> Partition<'a> {
             batch_files: Vec::new(),
             orphans: BTreeSet::new(),
             own_end: None,
+            is_rolling: false,
             renamed: BTreeSet::new(),
             epochs: side_files::epochs(backend, &dir.join(LEADER_EPOCHS), &mut report),
             log_start: 0,
@@ -123,6 +126,13 @@ impl<'a> Partition<'a> {
         let has_settings = entries.iter().any(|entry| entry.name == SETTINGS);
         for entry in entries.into_iter().filter(|entry| entry.kind == Kind::File) {
             partition.add_file(entry.name.to_string_lossy().into_owned(), &mut report);
+        }
+        partition.is_rolling = has_rolling_checkpoint && is_rolling_log(backend, dir);
+        if partition.is_rolling
+            && !partition.segments.is_empty()
+            && let Ok(Some(bases)) = RollingLog::checkpointed_segments(backend, dir)
+        {
+            partition.orphans.extend(bases.map(Offset::get));
         }
         order::sort(&mut partition.segments);
         for base in partition.segments.iter().map(|(base, _)| base).chain(&partition.renamed) {
@@ -470,7 +480,8 @@ impl<'a> Partition<'a> {
             let n = self.segments.partition_point(|(base, _)| *base <= offset.get()).checked_sub(1)?;
             Some((Offset::new(self.segments[n].0), self.path(n)))
         };
-        let uncompacted = || self.key.as_ref().is_some_and(|id| self.directory.is_uncompacted(id));
+        let uncompacted =
+            || self.is_rolling || self.key.as_ref().is_some_and(|id| self.directory.is_uncompacted(id));
         let status = gap.judge(|| Marks::read(self.backend, &gap.offsets, segment_of), uncompacted);
         let message = match status {
             GapStatus::Explained => return None,
@@ -544,7 +555,11 @@ impl<'a> Partition<'a> {
 
     fn missing_log(&self, base: i64) -> Finding {
         let path = self.dir.join(file_name(Offset::new(base), FileKind::Log, Suffix::None));
-        Finding::new(Problem::MissingLog, &path, "the segment has an index but no .log file")
+        let message = match self.is_rolling {
+            true => "the checkpoint or an index refers to a segment that has no .log file",
+            false => "the segment has an index but no .log file",
+        };
+        Finding::new(Problem::MissingLog, &path, message)
     }
 
     /// Reports the missing segments in `gap` and returns whether there are any.

@@ -282,6 +282,65 @@ fn a_repair_keeps_the_end_of_a_rolling_log() {
 }
 
 #[test]
+fn a_repair_accepts_each_loss_of_a_killed_rolling_log() {
+    let dir = Path::new("/data/events");
+    let open = |disk: &Arc<PowerLoss>| RollingLog::open(disk.clone(), dir, SegmentConfig::default(), 250);
+    let running = Arc::new(PowerLoss::new());
+    let mut log = open(&running).unwrap();
+    for _ in 0..6 {
+        log.append(batch(1, 1000, 100)).unwrap();
+    }
+    log.flush().unwrap();
+
+    for (base, damage) in [0, 2, 4].into_iter().flat_map(|base| (0..5).map(move |damage| (base, damage))) {
+        let disk = Arc::new(running.after(Loss::Nothing));
+        let path = dir.join(name(base, "log"));
+        let mut bytes = disk.names().read(&path, 1 << 20).unwrap().unwrap();
+        let remove = |ending| _ = disk.names().remove(&path.with_extension(ending)).unwrap();
+        match damage {
+            0 => remove("log"),
+            1 => ["log", "index", "timeindex"].into_iter().for_each(remove),
+            2 => bytes.truncate(100),
+            3 => bytes.truncate(150),
+            _ if base == 4 => bytes[190] ^= 1,
+            _ => continue,
+        }
+        if damage > 1 {
+            disk.names().write(&path, &bytes, true).unwrap();
+        }
+
+        let case = format!("damage {damage} to segment {base}");
+        assert!(matches!(open(&disk), Err(kseg_segment::Error::Lost { .. })), "{case}");
+        Repair::new(disk.clone()).plan(dir).unwrap().apply().unwrap();
+
+        let log = open(&disk).unwrap_or_else(|error| panic!("{case}: {error}"));
+        let start = if base == 0 && damage < 2 { 2 } else { 0 };
+        assert_eq!(log.offsets(), Offset::new(start)..Offset::new(6), "{case}");
+        (start..6).for_each(|offset| assert!(log.read(Offset::new(offset)).is_ok(), "{case}: {offset}"));
+    }
+}
+
+#[test]
+fn a_repair_accepts_the_loss_of_an_empty_segment_of_a_rolling_log() {
+    let bench = Bench { dir: "/data/events".into(), ..Bench::new(&[]) };
+    let open = || RollingLog::open(bench.backend.clone(), &bench.dir, SegmentConfig::default(), 250);
+    let mut log = open().unwrap();
+    for _ in 0..3 {
+        log.append(batch(1, 1000, 100)).unwrap();
+    }
+    drop(log);
+
+    // The checkpoint has the last segment, but none of its records.
+    for ending in ["log", "index", "timeindex"] {
+        bench.backend.names().remove(&bench.dir.join(name(2, ending))).unwrap();
+    }
+    open().unwrap_err();
+    repair(&bench);
+
+    assert_eq!(open().unwrap().offsets().end.get(), 2);
+}
+
+#[test]
 fn a_log_does_not_reuse_the_lost_offsets_of_a_rolling_log() {
     let changes: [fn(&Bench); 4] = [
         |_| {},

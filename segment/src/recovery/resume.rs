@@ -44,10 +44,6 @@ impl ResumePoint {
         self.next_offset
     }
 
-    pub(crate) fn last_batch_position(&self) -> u64 {
-        self.last_batch.0.into()
-    }
-
     /// Encodes the point, without a checksum.
     pub fn to_bytes(&self) -> [u8; Self::LEN] {
         let mut bytes = [0; Self::LEN];

@@ -1,50 +1,24 @@
-//! Recovers the last segment of a log. Damage before its checkpoint does not cost the later batches.
+//! Recovers the last segment of a log, whose claimed batches are known to be valid.
 
 use kseg_format::{CheckedBatch, LeaderEpoch};
 
-use super::{checkpoint, wrong_offset};
+use super::wrong_offset;
 use crate::{Checked, CutReason, Overflow, Recovered, Result, ResumePoint, Segment};
 
+/// Truncates an interrupted write. Starts at `point` if the indexes still reach it.
 pub(super) fn recover(segment: &Segment, point: Option<ResumePoint>) -> Result<Recovered> {
-    let Some(point) = point.filter(|point| point.base_offset() == segment.base_offset()) else {
-        return cut(segment, Scan::All, check(segment, Scan::All)?);
+    let point = match &point {
+        Some(point) if segment.can_resume(point, Some(LeaderEpoch::new(i32::MAX)))? => Some(point),
+        _ => None,
     };
-    if segment.can_resume(&point, Some(LeaderEpoch::new(i32::MAX)))? {
-        return cut(segment, Scan::After(&point), check(segment, Scan::After(&point))?);
-    }
 
-    let found = check(segment, Scan::All)?;
-    let valid = found.checked.valid_bytes;
-    if valid >= point.position() {
-        return cut(segment, Scan::All, found);
+    let found = check(segment, point)?;
+    let recovered = segment.cut_unflushed(found.checked)?;
+    if found.is_gap {
+        // The indexes have entries after the gap, so they are built again.
+        check(segment, point)?;
     }
-    if found.checked.damage.is_none() {
-        return Err(segment.refused(&format!(
-            "offsets {}..{} are missing; restore the file, or remove {} to reuse them",
-            found.checked.next_offset,
-            point.next_offset(),
-            checkpoint::NAME
-        )));
-    }
-
-    let is_last_batch = valid == point.last_batch_position() && segment.size() == point.position();
-    if is_last_batch || segment.size() < point.position() {
-        checkpoint::remove(segment.backend.names(), &segment.dir())?;
-        return cut(segment, Scan::All, found);
-    }
-
-    segment.keep_damage(valid..point.position(), point.next_offset());
-    let recovered = cut(segment, Scan::Around(&point), check(segment, Scan::Around(&point))?)?;
-    segment.rebuild_indexes()?;
     Ok(recovered)
-}
-
-#[derive(Clone, Copy)]
-enum Scan<'a> {
-    All,
-    After(&'a ResumePoint),
-    /// Everything but the kept damage that ends at the point.
-    Around(&'a ResumePoint),
 }
 
 struct Found {
@@ -53,16 +27,13 @@ struct Found {
 }
 
 /// Finds the end of the valid batches. A gap in the offsets counts as damage, because no checksum covers a base offset.
-fn check(segment: &Segment, scan: Scan<'_>) -> Result<Found> {
+fn check(segment: &Segment, point: Option<&ResumePoint>) -> Result<Found> {
     let base = segment.base_offset();
-    let (start, mut next_offset) = match scan {
-        Scan::All => (0, base),
-        Scan::After(point) | Scan::Around(point) => (point.position(), point.next_offset()),
-    };
+    let mut next_offset = point.map_or(base, ResumePoint::next_offset);
 
     let mut gap = None;
     let mut each = |position, batch: CheckedBatch<'_>| {
-        if position < start || gap.is_some() {
+        if gap.is_some() {
             return;
         }
 
@@ -75,19 +46,10 @@ fn check(segment: &Segment, scan: Scan<'_>) -> Result<Found> {
         }
         next_offset = batch.header().next_offset();
     };
-    let checked = match scan {
-        Scan::After(point) => segment.check_after(point, base, Overflow::Cut, &mut each)?,
-        Scan::All | Scan::Around(_) => segment.check_unsynced(base, Overflow::Cut, &mut each)?,
+    let checked = match point {
+        Some(point) => segment.check_after(point, base, Overflow::Cut, &mut each)?,
+        None => segment.check_unsynced(base, Overflow::Cut, &mut each)?,
     };
 
     Ok(Found { is_gap: gap.is_some(), checked: gap.unwrap_or(Checked { next_offset, ..checked }) })
-}
-
-fn cut(segment: &Segment, scan: Scan<'_>, found: Found) -> Result<Recovered> {
-    let recovered = segment.cut_unflushed(found.checked)?;
-    if found.is_gap {
-        // The indexes have entries after the gap, so they are built again.
-        check(segment, scan)?;
-    }
-    Ok(recovered)
 }

@@ -2,8 +2,9 @@
 
 use kseg_format::Offset;
 
+use super::checkpoint::Claim;
 use super::cursor::Cursors;
-use super::{NO_TIME, RollingLog, checkpoint, has_damaged_header, invalid};
+use super::{NO_TIME, RollingLog, has_damaged_header, invalid};
 #[cfg(doc)]
 use crate::Error;
 use crate::Result;
@@ -37,9 +38,18 @@ impl RollingLog {
 
     fn delete_sealed_before(&mut self, offset: Offset) -> Result<()> {
         self.sync_name()?;
-        while let Some(oldest) = self.sealed.first()
-            && self.sealed.get(1).unwrap_or(&self.active).base_offset() <= offset
-        {
+        let ends = self.sealed.iter().chain([&self.active]).skip(1);
+        let count = ends.take_while(|next| next.base_offset() <= offset).count();
+
+        // This also claims the segments again that a failed call has given up.
+        let kept = self.claim.with_sealed(&self.sealed[count..]);
+        if count > 0 || kept != self.claim {
+            self.claim = kept;
+            self.checkpoint.lower(kept)?;
+        }
+
+        for _ in 0..count {
+            let oldest = &self.sealed[0];
             let path = oldest.path();
             let unlinked = oldest.unlink();
             if oldest.path() != path {
@@ -50,7 +60,9 @@ impl RollingLog {
             unlinked?;
             self.sync_name()?;
         }
-        Ok(())
+
+        // If the disk was too full for the claim, it has space now.
+        self.checkpoint.raise(self.claim)
     }
 
     /// Durably removes the records from `offset` on. The next record gets that offset.
@@ -65,15 +77,26 @@ impl RollingLog {
         }
 
         let (segment, end) = self.segment_of(offset)?;
-        let first = self.find(segment, offset, end)?.batch_base_offset;
+        let read = self.find(segment, offset, end)?;
+        let first = read.batch_base_offset;
         if first != offset {
             let why = format!("cannot truncate to offset {offset}: its batch starts at {first}");
             return Err(invalid(&self.dir, &why));
         }
 
+        let earlier = self.sealed.partition_point(|sealed| sealed.base_offset() < segment.base_offset());
+        let kept = Claim::new(&self.sealed[..earlier], segment, read.position, offset);
+        let is_durable = offset <= self.claim.end;
+        drop(read);
+
         self.is_truncating = true;
         self.cursors = Cursors::new();
-        checkpoint::remove(self.active.backend.names(), &self.dir)?;
+        self.sync_name()?;
+        if is_durable {
+            self.claim = kept;
+            self.checkpoint.lower(kept)?;
+        }
+
         while self.active.base_offset() > offset {
             self.active.unlink()?;
             self.active.backend.names().sync_dir(&self.dir)?;
@@ -87,11 +110,11 @@ impl RollingLog {
         self.is_rolling = has_damaged_header(&self.active, offset)?;
         self.is_truncating = false;
 
-        // No checkpoint can cover a damaged header, and recovery leaves a sealed segment alone.
+        // A lookup cannot pass a damaged header, so new batches go to another segment.
         if self.is_rolling {
             self.roll()?;
         }
         self.flush()?;
-        self.save_checkpoint()
+        self.save_resume_point()
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use kseg_format::Offset;
+use kseg_format::{Batch, Offset};
 use kseg_io_backends::{Backend, Call, Loss, Metered, OpenHow, PowerLoss};
 use kseg_segment::{Error, FileKind, Result, RollingLog};
 
@@ -13,6 +13,44 @@ use crate::support::{DIR, config, contents, len, memory, overwrite, path, sized}
 /// Opens a log with two batches in each segment.
 fn open(backend: Arc<dyn Backend>) -> Result<RollingLog> {
     RollingLog::open(backend, Path::new(DIR), config(100, 120), 500)
+}
+
+/// Returns the name and the contents of each file of the log.
+pub(crate) fn files(backend: &dyn Backend) -> Vec<(String, Vec<u8>)> {
+    let (names, dir) = (backend.names(), Path::new(DIR));
+    let read = |name: String| (name.clone(), names.read(&dir.join(name), 1 << 30).unwrap().unwrap());
+    let entries = names.list(dir).unwrap_or_default().into_iter();
+
+    let mut files = Vec::from_iter(entries.map(|entry| read(entry.name.into_string().unwrap())));
+    files.sort();
+    files
+}
+
+/// Checks that an open fails with a remedy and changes nothing. Returns the message.
+fn refusal(backend: &Arc<dyn Backend>) -> String {
+    let before = files(&**backend);
+    let error = open(backend.clone()).unwrap_err();
+
+    assert!(matches!(error, Error::Lost { .. }) && error.to_string().contains("kseg repair"), "{error}");
+    assert!(files(&**backend) == before, "{error}");
+    error.to_string()
+}
+
+fn remove_segment(backend: &dyn Backend, base: i64) {
+    for kind in FileKind::OF_SEGMENT {
+        backend.names().remove(&path(base, kind)).unwrap();
+    }
+}
+
+/// Returns the files of a log with six flushed batches after `loss`.
+fn crashed(loss: Loss) -> Arc<dyn Backend> {
+    let disk = Arc::new(PowerLoss::new());
+    let mut log = open(disk.clone()).unwrap();
+    for _ in 0..6 {
+        log.append(batch()).unwrap();
+        log.flush().unwrap();
+    }
+    Arc::new(disk.after(loss))
 }
 
 fn batch() -> BytesMut {
@@ -102,14 +140,128 @@ fn the_next_append_finishes_a_failed_roll() {
 }
 
 #[test]
-fn a_torn_tail_and_a_missing_segment_are_reported() {
+fn only_a_batch_that_was_not_flushed_is_truncated() {
     let backend = five_batches();
-    overwrite(&*backend, 4, FileKind::Log, &contents(&*backend, 4, FileKind::Log)[..150]);
-    backend.names().remove(&path(2, FileKind::Log)).unwrap();
+    let bytes = [&contents(&*backend, 4, FileKind::Log)[..], &sized(5, 1, 1000, 200)[..150]].concat();
+    overwrite(&*backend, 4, FileKind::Log, &bytes);
 
-    let log = open(backend).unwrap();
-    assert_eq!(log.cut().unwrap().len, 150);
-    assert!(log.read(Offset::new(2)).unwrap_err().to_string().contains("no segment contains offset 2"));
+    let log = open(backend.clone()).unwrap();
+    assert_eq!((log.cut().unwrap().len, count(&log)), (150, 5));
+    drop(log);
+
+    overwrite(&*backend, 4, FileKind::Log, &bytes[..150]);
+    assert!(refusal(&backend).contains("offsets 4..5 are damaged"));
+}
+
+#[test]
+fn any_lost_or_shortened_segment_fails_the_open() {
+    for base in [0, 2, 4] {
+        for loss in [Loss::Nothing, Loss::Everything] {
+            let backend = crashed(loss);
+            remove_segment(&*backend, base);
+            refusal(&backend);
+        }
+
+        let backend = crashed(Loss::Nothing);
+        overwrite(&*backend, base, FileKind::Log, &contents(&*backend, base, FileKind::Log)[..200]);
+        assert!(refusal(&backend).contains(&format!("offsets {}..{} are missing", base + 1, base + 2)));
+    }
+}
+
+#[test]
+fn no_changed_bit_in_a_killed_log_costs_a_record_without_an_error() {
+    // Bytes 12 to 15 are the leader epoch.
+    let fields = [0, 7, 9, 11, 16, 18, 26, 40, 150];
+    for (damaged, at) in (0..6).flat_map(|offset| fields.map(|at| (offset, at))) {
+        for mask in [1, 2, 0x40] {
+            let backend = crashed(Loss::Nothing);
+            let base = damaged / 2 * 2;
+            let mut bytes = contents(&*backend, base, FileKind::Log);
+            bytes[damaged as usize % 2 * 200 + at] ^= mask;
+            overwrite(&*backend, base, FileKind::Log, &bytes);
+            if base == 4 {
+                refusal(&backend);
+                continue;
+            }
+
+            let log = open(backend).unwrap();
+            assert_eq!(log.offsets(), Offset::ZERO..Offset::new(6));
+            for offset in (0..6).rev() {
+                let read = log.read(Offset::new(offset)).ok().map(Option::unwrap);
+                match read.filter(|bytes| Batch::parse(bytes).and_then(Batch::verify).is_ok()) {
+                    Some(bytes) => assert_eq!(bytes, sized(offset, 1, 1000, 200), "byte {at} of {damaged}"),
+                    None => assert_eq!(offset / 2, damaged / 2, "byte {at} of {damaged}"),
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_flush_takes_one_sync() {
+    let backend = Arc::new(Metered::new(memory()));
+    let mut log = open_large(backend.clone(), 1);
+    log.flush().unwrap();
+    backend.reset();
+
+    log.append(batch()).unwrap();
+    log.flush().unwrap();
+
+    let syncs =
+        backend.tallies().into_iter().filter(|((call, _), _)| matches!(call, Call::Flush | Call::SyncDir));
+    assert_eq!(syncs.map(|(_, tally)| tally.calls).sum::<u64>(), 1);
+    assert_eq!(RollingLog::checkpointed_end(&*backend, Path::new(DIR)).unwrap(), Some(Offset::new(2)));
+}
+
+#[test]
+fn every_backend_records_each_flush_and_notices_a_removed_segment() {
+    for name in ["memory", "default", "std", "mmap", "std+direct", "uring", "uring+direct"] {
+        let Ok(backend) = kseg_io_backends::open(name) else { continue };
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("events");
+        let mut log = RollingLog::open(backend.clone(), &dir, config(100, 120), 1 << 20).unwrap();
+        for end in 1..4 {
+            log.append(batch()).unwrap();
+            log.flush().unwrap();
+            assert_eq!(
+                RollingLog::checkpointed_end(&*backend, &dir).unwrap(),
+                Some(Offset::new(end)),
+                "{name}"
+            );
+        }
+
+        backend.names().remove(&dir.join("00000000000000000000.log")).unwrap();
+        log.append(batch()).unwrap();
+        assert!(log.flush().unwrap_err().to_string().contains("another program has removed"), "{name}");
+    }
+}
+
+#[test]
+fn the_checkpoint_of_an_earlier_release_stays_valid_after_a_deletion() {
+    let backend = memory();
+    let segment =
+        kseg_segment::Segment::create(backend.clone(), Path::new(DIR), Offset::ZERO, config(100, 120), 0)
+            .unwrap();
+    segment.append(Offset::ZERO, sized(0, 1, 1000, 200)).unwrap();
+    let point = segment.resume_point().unwrap().unwrap().to_bytes();
+    let checkpoint = [&point[..], &kseg_format::crc32c_append(0, &point).to_be_bytes()].concat();
+    let downgrade = |backend: &dyn Backend| {
+        backend.names().write(&Path::new(DIR).join("kseg-rolling-checkpoint"), &checkpoint, true).unwrap();
+    };
+    segment.close().unwrap();
+
+    downgrade(&*backend);
+    overwrite(&*backend, 0, FileKind::Log, b"");
+    assert!(refusal(&backend).contains("offsets 0..1 are missing"));
+
+    // Such a release did not update the file before a crash.
+    let backend = crashed(Loss::Everything);
+    downgrade(&*backend);
+    remove_segment(&*backend, 0);
+    assert_eq!(open(backend.clone()).unwrap().offsets(), Offset::new(2)..Offset::new(6));
+
+    remove_segment(&*backend, 2);
+    assert!(refusal(&backend).contains("offsets 2..4 are missing"));
 }
 
 #[test]
@@ -151,12 +303,12 @@ fn offsets_are_not_reused_after_a_lost_or_overlapping_last_segment() {
     let backend = five_batches();
     let error = || open(backend.clone()).unwrap_err().to_string();
     backend.names().remove(&path(4, FileKind::Log)).unwrap();
-    assert!(error().contains("04.log is missing"), "{}", error());
+    assert!(error().contains("04.log: the segment is missing"), "{}", error());
 
     for kind in [FileKind::OffsetIndex, FileKind::TimeIndex] {
         backend.names().remove(&path(4, kind)).unwrap();
     }
-    assert!(error().contains("04.log is missing"), "{}", error());
+    assert!(error().contains("04.log: the segment is missing"), "{}", error());
     backend.names().remove(&Path::new(DIR).join("kseg-rolling-checkpoint")).unwrap();
     assert_eq!(count(&open(backend.clone()).unwrap()), 4);
 
@@ -165,19 +317,14 @@ fn offsets_are_not_reused_after_a_lost_or_overlapping_last_segment() {
 }
 
 #[test]
-fn a_raised_base_offset_is_damage() {
+fn a_raised_base_offset_after_the_durable_end_is_truncated() {
     let backend = five_batches();
-    for base in [2, 4] {
-        let mut bytes = contents(&*backend, base, FileKind::Log).to_vec();
-        bytes[7] += 1;
-        overwrite(&*backend, base, FileKind::Log, &bytes);
-    }
+    overwrite(&*backend, 4, FileKind::Log, &[sized(4, 1, 1000, 200), sized(6, 1, 1000, 200)].concat());
 
     let mut log = open(backend).unwrap();
     assert_eq!(log.cut().unwrap().len, 200);
-    assert_eq!(log.append(batch()).unwrap(), Offset::new(4));
-    assert_eq!(log.read(Offset::new(4)).unwrap(), Some(sized(4, 1, 1000, 200)));
-    assert!(log.read(Offset::new(2)).is_err());
+    assert_eq!(log.append(batch()).unwrap(), Offset::new(5));
+    assert_eq!(count(&log), 6);
 }
 
 #[test]
@@ -199,7 +346,7 @@ fn open_large(backend: Arc<dyn Backend>, batches: usize) -> RollingLog {
 #[test]
 fn a_changed_bit_does_not_cut_a_closed_or_flushed_log() {
     let fields = [0, 7, 9, 11, 16, 18, 26, 40, 150];
-    for at in [0, 3, 4, 10].into_iter().flat_map(|batch| fields.map(|field| 200 * batch + field)) {
+    for at in [0, 3, 4, 11].into_iter().flat_map(|batch| fields.map(|field| 200 * batch + field)) {
         for has_index in [true, false] {
             let backend = memory();
             let mut log = open_large(backend.clone(), 12);
@@ -217,27 +364,10 @@ fn a_changed_bit_does_not_cut_a_closed_or_flushed_log() {
                 backend.names().remove(&path(0, FileKind::OffsetIndex)).unwrap();
             }
 
-            for end in [13, 14] {
-                let log = open_large(backend.clone(), 1);
-                assert_eq!(log.offsets().end.get(), end, "byte {at}");
-                for offset in 0..end {
-                    let is_intact =
-                        log.read(Offset::new(offset)).ok().flatten() == Some(sized(offset, 1, 1000, 200));
-                    let damaged = at as i64 / 200;
-                    let hidden = match at % 200 {
-                        18 | 40 | 150 => damaged..damaged + 1,
-                        // Only the index leads past a wrong length.
-                        9 | 11 => damaged..12,
-                        _ => damaged..(damaged + 4).min(12),
-                    };
-                    assert!(
-                        is_intact || hidden.contains(&offset),
-                        "byte {at}, offset {offset}, index: {has_index}"
-                    );
-                }
-                log.close().unwrap();
-            }
-            assert!(contents(&*backend, 0, FileKind::Log).starts_with(&bytes));
+            assert!(
+                refusal(&backend).contains(&format!("offsets {}..12 are damaged", at / 200)),
+                "byte {at}"
+            );
         }
     }
 }
@@ -287,7 +417,8 @@ fn a_reopen_makes_an_unsynced_truncation_durable() {
     let disk = Arc::new(PowerLoss::new());
     let mut log = open_large(disk.clone(), 2);
     log.flush().unwrap();
-    disk.fail_sync(1);
+    // The first sync is that of the checkpoint.
+    disk.fail_sync(2);
     log.truncate_to(Offset::new(1)).unwrap_err();
     log.append(batch()).unwrap_err();
     drop(log);

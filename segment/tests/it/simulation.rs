@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_format::Offset;
-use kseg_io_backends::env::{RwLock, on_threads};
-use kseg_segment::{Result, RollingLog, SegmentConfig};
+use kseg_format::{Batch, Offset};
+use kseg_io_backends::env::{RwLock, on_threads, random};
+use kseg_io_backends::{Backend, Loss};
+use kseg_segment::{Error, Result, RollingLog, SegmentConfig};
 
 use crate::machine::{Machine, below, for_each_seed};
+use crate::rolling::files;
 use crate::support::{DIR, config, sized};
 
 /// The log, and the records that it may have.
@@ -59,6 +62,46 @@ impl Driver {
         self.durable = end;
         self.log = Some(log);
         Ok(())
+    }
+
+    /// Damages or removes a file in a copy of the crashed log. The copy must then have all flushed records, or fail.
+    fn check_damage(&self, machine: &Machine) {
+        let loss = if below(3) == 0 { Loss::Random(random()) } else { Loss::Nothing };
+        let disk: Arc<dyn Backend> = Arc::new(machine.disk_after(loss));
+        let dir = Path::new(DIR);
+
+        // Only a power loss or a shortage lets the checkpoint lag.
+        let claimed = RollingLog::checkpointed_end(&*disk, dir).unwrap().map(Offset::get);
+        let is_exact = matches!(loss, Loss::Nothing) && !machine.has_faults;
+        let Some(claimed) = claimed.or(is_exact.then_some(0)) else { return };
+        let flushed = if is_exact { self.durable } else { self.durable.min(claimed) };
+
+        let Some(damage) = damage_a_file(&*disk) else { return };
+        let before = files(&*disk);
+        let log = match RollingLog::open(disk.clone(), dir, config(300, 240), 5000) {
+            Ok(log) => log,
+            Err(Error::Lost { .. }) => return assert!(files(&*disk) == before, "{damage} changed the files"),
+            Err(Error::Newer { .. }) => return,
+            Err(error) => panic!("{damage}: {error}"),
+        };
+
+        let offsets = log.offsets().start.get()..log.offsets().end.get();
+        assert!(
+            offsets.start <= self.start_max && offsets.end >= flushed,
+            "{damage} left {offsets:?} of {flushed}"
+        );
+        for offset in offsets.start..offsets.end.min(self.end) {
+            let Ok(batch) = log.read(Offset::new(offset)) else { continue };
+            let batch = batch.unwrap();
+            if Batch::parse(&batch).and_then(Batch::verify).is_ok() {
+                // The leader epoch is not a part of any record.
+                let right = &self.batches[&offset];
+                assert!(
+                    batch[..12] == right[..12] && batch[16..] == right[16..],
+                    "{damage} changed record {offset}"
+                );
+            }
+        }
     }
 
     /// Returns an offset in or near the log.
@@ -151,6 +194,34 @@ impl Driver {
     }
 }
 
+/// Removes, shortens or overwrites one file, or removes a whole segment. Returns a description.
+fn damage_a_file(disk: &dyn Backend) -> Option<String> {
+    let mut all = files(disk);
+    if below(3) > 0 {
+        all.retain(|(name, _)| name.ends_with(".log"));
+    }
+    let chosen =
+        if below(2) == 0 { all.len().checked_sub(1)? } else { below(all.len().max(1) as u64) as usize };
+    let (name, mut bytes) = all.into_iter().nth(chosen)?;
+    let path = Path::new(DIR).join(&name);
+
+    let at = below(if below(4) == 0 { 8 } else { bytes.len().max(1) as u64 }) as usize;
+    let kind = if at < bytes.len() { below(5) } else { 0 };
+    match kind {
+        0 => _ = disk.names().remove(&path).unwrap(),
+        1 => ["log", "index", "timeindex"]
+            .iter()
+            .for_each(|end| _ = disk.names().remove(&path.with_extension(end))),
+        2 => bytes[at] ^= 1 << below(8),
+        3 => bytes.chunks_mut(512).nth(at / 512)?.fill(0),
+        _ => bytes.truncate(at / 100 * 100),
+    }
+    if kind > 1 {
+        disk.names().write(&path, &bytes, true).unwrap();
+    }
+    Some(format!("damage {kind} at byte {at} of {name}"))
+}
+
 #[test]
 fn no_order_of_calls_loses_or_revives_a_record() {
     for_each_seed(|mut machine| {
@@ -164,8 +235,10 @@ fn no_order_of_calls_loses_or_revives_a_record() {
                 }
             });
 
-            machine = machine.rebooted();
             let mut driver = driver.write();
+            (0..4).for_each(|_| driver.check_damage(&machine));
+
+            machine = machine.rebooted();
             driver.log = None;
             driver.open(&machine, true).unwrap();
         }

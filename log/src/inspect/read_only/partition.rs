@@ -124,7 +124,7 @@ impl Partition {
         }
     }
 
-    /// Returns the end offset at the last close, if the folder is that of a [`RollingLog`].
+    /// Returns the end offset at the last flush, if the folder is that of a [`RollingLog`].
     pub(super) fn rolling_end(&self) -> Option<Offset> {
         if self.is_file {
             return None;

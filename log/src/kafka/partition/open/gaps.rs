@@ -22,30 +22,25 @@ use crate::error::{Error, Result};
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::own_files;
 
-/// Fails if `dir` is the folder of a [`RollingLog`] that has lost its last records, whose offsets would be reused.
+/// Fails if `dir` is the folder of a [`RollingLog`] that has lost records.
 ///
 /// Call it before creating any state of a partition there, which makes the checkpoint of that log obsolete.
 pub(crate) fn check_end_of_rolling_log(backend: &dyn Backend, dir: &Path) -> Result<()> {
-    let wrap = |source| match source {
-        kseg_segment::Error::Io(error) => Error::Io(error),
-        source => Error::Segment { dir: dir.to_owned(), source },
-    };
-    if !RollingLog::has_lost_end(backend, dir).map_err(wrap)? {
+    let exists = |name| backend.names().stat(&dir.join(name)).map(|stat| stat.is_some());
+    if !exists(own_files::ROLLING_CHECKPOINT)? {
         return Ok(());
     }
-
     for name in [LEADER_EPOCHS, own_files::STATE, PartitionMetadata::FILE_NAME] {
-        if backend.names().stat(&dir.join(name))?.is_some() {
+        if exists(name)? {
             return Ok(());
         }
     }
 
-    let end = RollingLog::checkpointed_end(backend, dir).map_err(wrap)?;
-    let end = end.map_or_else(String::new, |end| format!(", which was closed at offset {end},"));
-    let cause = format!(
-        "this `RollingLog`{end} has lost its last records; restore their segment, or run `kseg repair` on this folder"
-    );
-    Err(Error::Lost { path: dir.to_owned(), cause })
+    RollingLog::check(backend, dir).map_err(|source| match source {
+        kseg_segment::Error::Io(error) => Error::Io(error),
+        kseg_segment::Error::Lost { path, cause, .. } => Error::Lost { path, cause },
+        source => Error::Segment { dir: dir.to_owned(), source },
+    })
 }
 
 impl Loading<'_> {
