@@ -56,9 +56,6 @@ pub(crate) fn transfer(bank: &Journaled<Accounts>, amount: i64) -> io::Result<()
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let bank = open(kseg_io_backends::open("std")?, Path::new("accounts"), 8 << 20)?;
-    if bank.skipped_last_frame() {
-        eprintln!("the last commit was torn and is left out; without a power loss, check the balances");
-    }
     transfer(&bank, 10)?;
     println!("{:?}", balances(&bank)?);
     bank.close()?; // syncs the accounts and removes the journal

@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 
 use kseg_io_backends::{Backend, Held, IoError, Verdict};
 
+use crate::claim::CLAIM_NAME;
 use crate::file::{FILE_NAMES, JournalFile, exists};
 use crate::frame::BLOCK;
+use crate::mark::Mark;
 use crate::replay::{Event, Opened, replay};
 
 /// Durably removes the journal in `dir`, if there is one. This discards its entries, so make their changes durable first.
@@ -19,7 +21,15 @@ use crate::replay::{Event, Opened, replay};
 /// Kind [`WouldBlock`](ErrorKind::WouldBlock) until the [`Journal`](crate::Journal) is closed or dropped. Also fails if a
 /// file cannot be removed or the directory cannot be synced.
 pub fn remove(backend: &dyn Backend, dir: &Path) -> Result<(), IoError> {
-    ClosedJournal::lock(backend, dir, None)?.remove()
+    let closed = ClosedJournal::lock(backend, dir, None)?;
+
+    // The claim of a `Journaled` would take the removal for a loss.
+    let claim = dir.join(CLAIM_NAME);
+    if backend.names().stat(&claim)?.is_some() {
+        backend.names().remove(&claim)?;
+        backend.names().sync_dir(dir)?;
+    }
+    closed.remove()
 }
 
 /// The locked files of a journal.
@@ -108,6 +118,21 @@ impl<'a> ClosedJournal<'a> {
             file.sync()?;
         }
         Ok(())
+    }
+
+    /// Returns the mark of the newest frame, if that is valid and both files are.
+    pub(crate) fn mark(&self) -> Result<Option<Mark>, IoError> {
+        let mut readers = Vec::new();
+        for LockedFile { path, .. } in &self.files {
+            let Opened::Valid(reader) = Opened::at(self.backend, path)? else { return Ok(None) };
+            let last = reader.last_frame()?;
+            readers.push((last, reader));
+        }
+
+        readers.sort_by_key(|(last, reader)| (last.end > BLOCK as u64, reader.header));
+        let [(_, other), (last, newest)] = &mut readers[..] else { return Ok(None) };
+        let mark = Mark { header: newest.header, frame: last.start, other: other.header };
+        Ok(newest.read_frame(last.start)?.map(|_| mark))
     }
 
     /// Removes the files, the older entries first. Replaying only those would undo the newer ones.

@@ -70,8 +70,21 @@ impl JournalFile {
     /// Durably starts a generation, which discards the file's frames.
     pub(crate) fn start(&self, generation: u64, extent: Option<Extent>) -> Result<FileHeader, IoError> {
         let header = FileHeader { generation, salt: crate::sync::random() };
-        self.write(0, extent.map_or_else(|| header.encode(), |extent| extent.encode(header)).freeze())?;
+        let block = extent.map_or_else(|| header.encode(), |extent| extent.encode(header));
+        if let Err(error) = self.write(0, block.freeze()) {
+            // If the header was written all the same, a replay would not find further frames of the old generation.
+            match is_shortage(&error).then(|| self.has_header(header)) {
+                Some(Ok(true)) => {}
+                Some(Err(_)) => return Err(error.with_verdict(Verdict::Damaged)),
+                Some(Ok(false)) | None => return Err(error),
+            }
+        }
         self.sync().map(|()| header)
+    }
+
+    fn has_header(&self, header: FileHeader) -> Result<bool, IoError> {
+        let found = read_header(&*self.0)?;
+        Ok(found.is_some_and(|(found, _)| found == header) && self.0.len()? >= BLOCK as u64)
     }
 
     /// Durably removes the extent, even if a failed sync has removed it from the cache. Returns `false` if the disk is full.

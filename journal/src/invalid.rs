@@ -68,11 +68,31 @@ impl InvalidFrame {
                 .all(|(found, valid)| found == valid || is_written(found));
         }
 
-        let header = FrameHeader::decode(self.stored.first_chunk().expect("a frame has a block"));
-        let count = header.payload_len.saturating_add(FrameHeader::LEN).div_ceil(SECTOR);
-        let is_reused = generation >= FILE_NAMES.len() as u64;
-        count == 1 || (!is_reused && sectors.take(count).all(is_written))
+        let count = self.sector_count();
+        // The file can end inside the frame.
+        let is_filled = sectors.len() >= count && sectors.take(count).all(is_written);
+        count == 1 || (!is_reused(generation) && is_filled)
     }
+
+    /// Returns whether the sectors of an older frame, or of a failed write, could explain a frame that looks complete.
+    pub(crate) fn may_be_torn(&self, generation: u64) -> bool {
+        match &self.corrected {
+            // The first sector has the salt, so it was written.
+            Some((_, corrected)) => is_reused(generation) && self.stored[SECTOR..] != corrected[SECTOR..],
+            None => self.sector_count() > 1,
+        }
+    }
+
+    /// Returns the number of sectors before the padding.
+    fn sector_count(&self) -> usize {
+        let header = FrameHeader::decode(self.stored.first_chunk().expect("a frame has a block"));
+        header.payload_len.saturating_add(FrameHeader::LEN).div_ceil(SECTOR)
+    }
+}
+
+/// Returns whether a file of this generation can have the frames of an earlier one.
+fn is_reused(generation: u64) -> bool {
+    generation >= FILE_NAMES.len() as u64
 }
 
 /// Returns `stored` with the fields of `header` if that is valid, or with `may_flip`, if one more bit makes it valid.

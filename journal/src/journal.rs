@@ -78,8 +78,8 @@ struct State {
 /// The result of a frame, shared by its commits.
 type Outcome = Arc<Mutex<Option<Result<(), Error>>>>;
 
-/// A function that the leader calls with each entry of a durable frame.
-type Apply<'a> = &'a dyn Fn(&[u8]) -> Result<(), Error>;
+/// A function that the leader calls with the mark and the entries of a durable frame.
+type Apply<'a> = &'a dyn Fn(Mark, &mut dyn Iterator<Item = &[u8]>) -> Result<(), Error>;
 
 #[derive(Clone, Debug)]
 struct Slot {
@@ -313,6 +313,7 @@ impl Journal {
         assert!(!state.writing, "a frame is started only after the previous one is synced");
         state.writing = true;
         let slot = state.active.clone();
+        let mark = Mark { header: slot.header, frame: slot.end, other: state.other.header };
         let previous_end = state.previous_end;
         drop(state);
 
@@ -326,7 +327,7 @@ impl Journal {
                 self.check_names()?;
             }
             if let (Ok(_), Some(apply)) = (&written, apply) {
-                let applied = header.entries(&frame).try_for_each(|entry| apply(&frame[entry]));
+                let applied = apply(mark, &mut header.entries(&frame).map(|entry| &frame[entry]));
                 applied.map_err(|error| self.fail(error))?;
             }
 

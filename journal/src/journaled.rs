@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use kseg_io_backends::{Backend, DirAnchor, Held, IoError, Verdict};
 
+use crate::claim::{Claim, Claimed};
 use crate::closed::ClosedJournal;
 use crate::file::JournalFile;
 use crate::sync::{Mutex, OnceLock};
-use crate::{Error, Event, FILE_NAMES, Journal, replay, replay_with_losses};
+use crate::{Error, Event, FILE_NAMES, Journal, Mark, replay, replay_with_losses};
 
 /// The files that mark a data directory of `kseg-log`, whose own journal has the same file names.
 const LOG_DIR_FILES: [&str; 4] =
@@ -50,6 +51,8 @@ pub struct Journaled<T> {
     journal: OnceLock<Journal>,
     /// The lock of the empty first file, which excludes other writers until then.
     unstarted: Mutex<Option<Box<dyn Held>>>,
+    /// Locked after `unstarted` and `is_discarded`.
+    claim: Mutex<Claim>,
     size_max: u64,
     backend: Arc<dyn Backend>,
     dir: PathBuf,
@@ -67,7 +70,8 @@ impl<T: Target> Journaled<T> {
     ///
     /// # Errors
     /// Kind [`WouldBlock`](io::ErrorKind::WouldBlock) if the journal is in use, and [`InvalidData`](io::ErrorKind::InvalidData)
-    /// if it is damaged. Nothing is applied then. Also fails on an I/O error, after which the call can be repeated.
+    /// if a commit is damaged or a file is lost. Nothing is applied then, until [`remove`](crate::remove) accepts the loss.
+    /// Also fails on an I/O error, after which the call can be repeated.
     pub fn open(backend: Arc<dyn Backend>, dir: &Path, size_max: u64, target: T) -> Result<Self, IoError> {
         let (anchor, held) = DirAnchor::lock(&backend, dir, |_| Ok(Box::new(NoLock)))?;
         let backend = anchor.wrap(backend);
@@ -78,21 +82,29 @@ impl<T: Target> Journaled<T> {
             }
         }
 
-        let mut skipped_last_frame = false;
         let earlier = ClosedJournal::lock(&*backend, dir, None)?;
-        if earlier.file_count() > 0 {
-            skipped_last_frame = check_frames(&*backend, dir)?;
+        let (mut claim, claimed) = Claim::open(Arc::clone(&backend), dir)?;
+        let skipped_last_frame = check_frames(&*backend, dir, claimed)?;
+
+        if earlier.file_count() > 0 && claimed != Claimed::Obsolete {
             earlier.persist()?;
+            // A crash may have preceded the claim to the last frame.
+            earlier.mark()?.map_or(Ok(()), |mark| claim.raise(mark))?;
 
             apply_entries(&*backend, dir, &target)?;
             target.sync().map_err(|error| IoError::new("sync", dir, error))?;
         }
-        earlier.remove()?;
+        if earlier.file_count() > 0 {
+            claim.retire(earlier, &*backend, dir)?
+        } else {
+            earlier.remove()?
+        }
 
         let journaled = Journaled {
             target,
             journal: OnceLock::new(),
             unstarted: Mutex::new(None),
+            claim: Mutex::new(claim),
             size_max,
             backend,
             dir: dir.to_owned(),
@@ -114,7 +126,15 @@ impl<T: Target> Journaled<T> {
         // The new journal takes this lock itself.
         *lock = None;
         match Journal::create(Arc::clone(&self.backend), &self.dir, self.size_max) {
-            Ok(journal) => Ok(Some(self.journal.get_or_init(|| journal))),
+            Ok(journal) => {
+                // This claim is durable, so that the loss of both files shows even after a power loss.
+                let claimed = self.claim.lock().start(journal.mark(), &*self.backend, &self.dir);
+                if claimed.is_err() {
+                    journal.stop();
+                }
+                let journal = self.journal.get_or_init(|| journal);
+                claimed.map(|()| Some(journal))
+            }
             Err(error) if error.verdict() == Verdict::NoSpace => {
                 let (_, held) = JournalFile::create_locked(&*self.backend, &self.dir.join(FILE_NAMES[0]))?;
                 *lock = Some(held);
@@ -129,9 +149,8 @@ impl<T: Target> Journaled<T> {
         &self.target
     }
 
-    /// Returns whether [`open`](Self::open) skipped an [invalid last frame](Event::InvalidLastFrame) that looks torn.
-    ///
-    /// After a power loss, that commit was never applied. Without one, the frame is damaged, and the target can have a part of it.
+    /// Returns whether [`open`](Self::open) skipped an [invalid last frame](Event::InvalidLastFrame) whose commit is not known to
+    /// have succeeded, as after a power loss during its write.
     pub fn skipped_last_frame(&self) -> bool {
         self.skipped_last_frame
     }
@@ -150,7 +169,7 @@ impl<T: Target> Journaled<T> {
             None => self.start()?.ok_or(Error::Full)?,
         };
 
-        let apply = |entry: &[u8]| self.target.apply(entry).map_err(|error| self.fatal("apply", error));
+        let apply = |mark, entries: &mut dyn Iterator<Item = &[u8]>| self.apply(mark, entries);
 
         let mut frames_freed = None;
         loop {
@@ -168,6 +187,15 @@ impl<T: Target> Journaled<T> {
             }
             self.checkpoint()?;
         }
+    }
+
+    /// Claims a durable frame, and then applies its entries.
+    fn apply(&self, mark: Mark, entries: &mut dyn Iterator<Item = &[u8]>) -> Result<(), Error> {
+        self.claim.lock().raise(mark)?;
+        for entry in entries {
+            self.target.apply(entry).map_err(|error| self.fatal("apply", error))?;
+        }
+        Ok(())
     }
 
     /// Returns whether half of the journal is full. A [`checkpoint`](Self::checkpoint) now spares a later commit the wait.
@@ -200,7 +228,8 @@ impl<T: Target> Journaled<T> {
         if lock.is_none() {
             return Ok(self.target);
         }
-        ClosedJournal::lock(&*self.backend, &self.dir, lock)?.remove()?;
+        let closed = ClosedJournal::lock(&*self.backend, &self.dir, lock)?;
+        self.claim.lock().retire(closed, &*self.backend, &self.dir)?;
         Ok(self.target)
     }
 
@@ -215,8 +244,15 @@ impl<T: Target> Journaled<T> {
 
         // Another writer may have started a journal in place of this one, and then holds the lock.
         self.journal.get().expect("a commit has failed").stop();
-        let removed = ClosedJournal::lock(&*self.backend, &self.dir, None).and_then(ClosedJournal::remove);
-        removed.map_err(|error| Error::Io(Arc::new(error)))
+        let remove = || {
+            let closed = ClosedJournal::lock(&*self.backend, &self.dir, None)?;
+            self.claim.lock().retire(closed, &*self.backend, &self.dir)
+        };
+        match remove() {
+            // The whole directory is gone.
+            Err(error) if error.verdict() == Verdict::Absent => Ok(()),
+            removed => removed.map_err(|error| Error::Io(Arc::new(error))),
+        }
     }
 
     fn sync(&self) -> Result<(), Error> {
@@ -234,27 +270,39 @@ impl<T: Target> Journaled<T> {
     }
 }
 
-/// Fails if a committed frame is damaged, because a replay of the others could undo a part of it. Returns whether the last
-/// frame is torn.
-fn check_frames(backend: &dyn Backend, dir: &Path) -> Result<bool, IoError> {
+/// Fails if a committed frame is damaged or lost, because a replay of the others could undo a part of it. Returns whether the
+/// last frame is torn.
+fn check_frames(backend: &dyn Backend, dir: &Path, claimed: Claimed) -> Result<bool, IoError> {
+    match claimed {
+        Claimed::Obsolete => return Ok(false),
+        Claimed::Nothing => {}
+        Claimed::Reached(mark) => {
+            if let Some((name, position)) = mark.find_loss(backend, dir, |_, _| Ok(false))? {
+                return Err(lost(&dir.join(name), position));
+            }
+        }
+    }
+
     let mut is_torn = false;
     replay_with_losses(backend, dir, |event| match event {
-        Event::Damage { path, position, .. }
-        | Event::InvalidLastFrame { path, position, was_complete: true, .. } => {
-            let cause = format!(
-                "damaged at position {position}, so nothing was applied; compare your files with the entries of \
-                 `replay_with_losses`, and then call `remove`"
-            );
-            let error = IoError::new("replay", path, io::Error::new(io::ErrorKind::InvalidData, cause));
-            Err(error.with_verdict(Verdict::Damaged))
-        }
-        Event::InvalidLastFrame { .. } => {
-            is_torn = true;
-            Ok(())
+        Event::Damage { path, position, .. } => Err(lost(path, position)),
+        // A power loss can undo the latest claims, and a journal from before 0.2 has none.
+        Event::InvalidLastFrame { path, position, was_complete, may_be_torn, .. } => {
+            is_torn = if claimed == Claimed::Nothing { !was_complete } else { may_be_torn };
+            if is_torn { Ok(()) } else { Err(lost(path, position)) }
         }
         Event::Entry(_) | Event::LostEntry(_) => Ok(()),
     })?;
     Ok(is_torn)
+}
+
+fn lost(path: &Path, position: u64) -> IoError {
+    let cause = format!(
+        "missing or damaged at position {position}, so nothing was applied; restore the file, or compare your files with the \
+         entries of `replay_with_losses` and then call `remove`"
+    );
+    IoError::new("replay", path, io::Error::new(io::ErrorKind::InvalidData, cause))
+        .with_verdict(Verdict::Damaged)
 }
 
 fn apply_entries(backend: &dyn Backend, dir: &Path, target: &dyn Target) -> Result<(), IoError> {

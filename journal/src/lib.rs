@@ -17,6 +17,7 @@
 #![forbid(unsafe_code)]
 
 mod append;
+mod claim;
 mod closed;
 mod error;
 mod file;

@@ -8,7 +8,7 @@ use kseg_io_backends::{Backend, IoError};
 use crate::file::FILE_NAMES;
 use crate::frame::FileHeader;
 use crate::invalid::InvalidFrame;
-use crate::replay::Opened;
+use crate::replay::{Opened, Reader};
 
 /// A state that a journal has durably reached, returned by [`Journal::mark`](crate::Journal::mark).
 ///
@@ -66,21 +66,34 @@ impl Mark {
     /// # Errors
     /// Fails if a file cannot be read.
     pub fn find_lost_file(self, backend: &dyn Backend, dir: &Path) -> Result<Option<&'static str>, IoError> {
+        // A replay reports an invalid frame.
+        let is_there = |reader: &Reader, frame| Ok(InvalidFrame::read(reader, frame)?.is_some());
+        Ok(self.find_loss(backend, dir, is_there)?.map(|(name, _)| name))
+    }
+
+    /// Returns the file and the position at which the journal in `dir` falls short of the mark.
+    ///
+    /// `accepts` decides about the marked frame if that is not valid.
+    pub(crate) fn find_loss(
+        self,
+        backend: &dyn Backend,
+        dir: &Path,
+        accepts: impl Fn(&Reader, u64) -> Result<bool, IoError>,
+    ) -> Result<Option<(&'static str, u64)>, IoError> {
         for (header, frame) in [(self.header, self.frame), (self.other, 0)] {
             // The files are used in turn, so a generation has the parity of its file.
             let name = FILE_NAMES[(header.generation % 2) as usize];
             let Opened::Valid(mut reader) = Opened::at(backend, &dir.join(name))? else {
-                return Ok(Some(name));
+                return Ok(Some((name, 0)));
             };
 
             let has_reached = match reader.header == header {
                 true if frame == 0 => true,
-                // A replay reports an invalid frame.
-                true => reader.read_frame(frame)?.is_some() || InvalidFrame::read(&reader, frame)?.is_some(),
+                true => reader.read_frame(frame)?.is_some() || accepts(&reader, frame)?,
                 false => reader.header.generation > header.generation,
             };
             if !has_reached {
-                return Ok(Some(name));
+                return Ok(Some((name, frame)));
             }
         }
         Ok(None)

@@ -41,6 +41,8 @@ pub enum Event<'a> {
         bytes: &'a [u8],
         /// Whether the damage is unlike a torn write, so that the commit has probably succeeded.
         was_complete: bool,
+        /// Whether a power loss could have left these bytes. With `was_complete`, that takes a coincidence.
+        may_be_torn: bool,
     },
     /// The probable contents of an entry in the frame that was just reported. Only from [`replay_with_losses`].
     ///
@@ -50,6 +52,8 @@ pub enum Event<'a> {
 }
 
 /// Calls `each` with the entries of the journal in `dir`, in commit order, and with any damage between them.
+///
+/// An invalid last frame counts as damage unless it looks like a torn write.
 ///
 /// Changes nothing, and does nothing if there is no journal. Next to a running writer it may miss entries that are
 /// committed or freed during the call.
@@ -63,11 +67,14 @@ pub fn replay<E: From<IoError>>(
 ) -> Result<(), E> {
     replay_with_losses(backend, dir, |event| match event {
         Event::Entry(_) | Event::Damage { .. } => each(event),
+        Event::InvalidLastFrame { path, position, was_complete: true, .. } => {
+            each(Event::Damage { path, position, ends_early: false })
+        }
         Event::InvalidLastFrame { .. } | Event::LostEntry(_) => Ok(()),
     })
 }
 
-/// Works like [`replay`], and also reports an invalid last frame and lost entries. Ignore events that you do not know.
+/// Works like [`replay`], but describes every invalid last frame, and reports lost entries. Ignore events that you do not know.
 ///
 /// Next to a running writer, the frame that is being written can appear invalid.
 ///
@@ -216,7 +223,9 @@ impl Reader {
             match &invalid {
                 Some(frame) if is_end => {
                     let was_complete = frame.was_complete(self.header.generation);
-                    each(Event::InvalidLastFrame { path, position, bytes: &frame.stored, was_complete })?
+                    let may_be_torn = !was_complete || frame.may_be_torn(self.header.generation);
+                    let bytes = &frame.stored;
+                    each(Event::InvalidLastFrame { path, position, bytes, was_complete, may_be_torn })?
                 }
                 _ => each(Event::Damage { path, position, ends_early: next.is_none() && invalid.is_none() })?,
             }

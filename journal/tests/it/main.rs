@@ -129,25 +129,29 @@ fn damage_before_the_last_frame_is_reported() {
         (vec![0, 2, 6, 8], vec![12288]),
         "the end of a sealed file"
     );
-    assert_eq!(after_flipping(1, &[2 * BLOCK + 50]), (vec![0, 2, 4, 6], vec![]), "a torn last frame");
+    assert_eq!(after_flipping(1, &[2 * BLOCK + 50]), (vec![0, 2, 4, 6], vec![8192]), "the last frame");
 }
 
 /// Returns the invalid last frames and the lost entries after the first file is replaced with `bytes`.
 fn losses_with(disk: &PowerLoss, bytes: &[u8]) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
     let copy = disk.after(Loss::Nothing);
     copy.names().write(&root().join(FILE_NAMES[0]), bytes, true).unwrap();
-    assert_eq!(read(&copy), (vec![2], vec![]));
 
-    let (mut frames, mut entries) = (Vec::new(), Vec::new());
+    let (mut frames, mut entries, mut damage) = (Vec::new(), Vec::new(), Vec::new());
     let replayed = kseg_journal::replay_with_losses(&copy, root(), |event| {
         match event {
-            Event::InvalidLastFrame { bytes, .. } => frames.push(bytes.to_vec()),
+            Event::InvalidLastFrame { bytes, position, was_complete, .. } => {
+                frames.push(bytes.to_vec());
+                damage.extend(was_complete.then_some(position));
+            }
             Event::LostEntry(entry) => entries.push(entry.to_vec()),
             _ => {}
         }
         Ok::<_, IoError>(())
     });
     replayed.unwrap();
+
+    assert_eq!(read(&copy), (vec![2], damage));
     (frames, entries)
 }
 
@@ -223,7 +227,7 @@ fn a_destroyed_tail_is_reported() {
     }
     let mut flipped = bytes;
     [49, 50].into_iter().for_each(|block| flipped[block * BLOCK + 50] ^= 1);
-    assert_eq!(read_with(&disk, &flipped), (48, vec![49 * BLOCK as u64]));
+    assert_eq!(read_with(&disk, &flipped), (48, vec![49 * BLOCK as u64, 50 * BLOCK as u64]));
 }
 
 #[test]

@@ -138,6 +138,36 @@ fn an_interrupted_retain_never_ends_with_an_older_entry() {
 }
 
 #[test]
+fn retain_keeps_its_entries_after_a_header_was_written_despite_an_error() {
+    let disk = Arc::new(PowerLoss::new());
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    let journal = Journal::create(faulty.clone(), root(), 1 << 20).unwrap();
+    journal.commit(&entry(2)).unwrap();
+
+    faulty.inject(Fault::on(Call::Write).error_after(BLOCK as u64, Fault::ENOSPC));
+    journal.checkpoint(nothing_to_sync).unwrap();
+    journal.commit(&entry(4)).unwrap();
+    journal.retain(|| Ok::<_, Error>(vec![entry(6)])).unwrap();
+
+    assert_eq!(read(&disk.after(Loss::Everything)), (vec![6], vec![]));
+}
+
+#[test]
+fn a_frame_that_ends_with_its_file_is_not_damage() {
+    let disk = Arc::new(PowerLoss::new());
+    let journal = Journal::create(disk.clone(), root(), 1 << 20).unwrap();
+    // The first entry alone would fit in the first block.
+    journal.retain(|| Ok::<_, Error>(vec![entry(2), entry(3)])).unwrap();
+    edit_first_file(&disk, |bytes| {
+        bytes.truncate(2 * BLOCK);
+        // A commit writes the extent after its frame.
+        bytes[1024..2048].fill(0);
+    });
+
+    assert_eq!(read(&*disk), (vec![], vec![]));
+}
+
+#[test]
 fn recycling_frees_every_entry_before_a_refused_one() {
     let (disk, journal) = full(0);
     assert!(matches!(journal.commit(&entry(10)), Err(Error::Full)));
@@ -221,6 +251,119 @@ fn a_damaged_last_commit_is_refused_and_not_undone() {
         remove(&*disk, root()).unwrap();
         let bank = accounts::open(disk, root(), 1 << 20).unwrap();
         assert_eq!(accounts::balances(&bank).unwrap(), [-3, 3]);
+    }
+}
+
+/// Returns the files of a bank after `loss`. Its last commit has two blocks, and is in a reused file if `is_reused`.
+fn crashed_bank(loss: Loss, is_reused: bool) -> Arc<PowerLoss> {
+    let disk = Arc::new(PowerLoss::new());
+    let bank = accounts::open(disk.clone(), root(), 1 << 20).unwrap();
+    for _ in 0..2 * u8::from(is_reused) {
+        bank.commit(&[0; 9000]).unwrap();
+        bank.checkpoint().unwrap();
+    }
+
+    accounts::transfer(&bank, 1).unwrap();
+    bank.commit(&[&(-2_i64).to_be_bytes()[..], &2_i64.to_be_bytes(), &[7; 6000]].concat()).unwrap();
+    Arc::new(disk.after(loss))
+}
+
+fn edit_first_file(disk: &PowerLoss, change: impl FnOnce(&mut Vec<u8>)) {
+    let path = root().join(FILE_NAMES[0]);
+    let mut bytes = disk.names().read(&path, 1 << 20).unwrap().unwrap();
+    change(&mut bytes);
+    disk.names().write(&path, &bytes, true).unwrap();
+}
+
+#[test]
+fn no_damage_to_the_last_commit_is_taken_for_a_torn_write_after_a_kill() {
+    let changes: [fn(&mut Vec<u8>); 5] = [
+        |bytes| bytes[3 * BLOCK..4 * BLOCK].fill(0),
+        |bytes| bytes[2 * BLOCK..].fill(0),
+        |bytes| bytes[BLOCK..].fill(0),
+        |bytes| bytes[3 * BLOCK] ^= 1,
+        |bytes| bytes.truncate(2 * BLOCK),
+    ];
+    for (change, is_reused) in changes.into_iter().flat_map(|change| [(change, false), (change, true)]) {
+        let disk = crashed_bank(Loss::Nothing, is_reused);
+        edit_first_file(&disk, change);
+
+        let error = accounts::open(disk.clone(), root(), 1 << 20).err().unwrap();
+        assert!(error.kind() == ErrorKind::InvalidData && error.to_string().contains("`remove`"), "{error}");
+
+        remove(&*disk, root()).unwrap();
+        assert_eq!(accounts::balances(&accounts::open(disk, root(), 1 << 20).unwrap()).unwrap(), [-2, 2]);
+    }
+}
+
+#[test]
+fn an_unclaimed_frame_with_one_stale_bit_is_a_torn_write() {
+    let disk = crashed_bank(Loss::Everything, true);
+    edit_first_file(&disk, |bytes| bytes[3 * BLOCK] ^= 1);
+
+    let bank = accounts::open(disk, root(), 1 << 20).unwrap();
+    assert!(bank.skipped_last_frame());
+    assert_eq!(accounts::balances(&bank).unwrap(), [-1, 1]);
+}
+
+#[test]
+fn the_loss_of_both_files_fails_the_open() {
+    for loss in [Loss::Nothing, Loss::Everything] {
+        let disk = crashed_bank(loss, false);
+        FILE_NAMES.iter().for_each(|name| _ = disk.names().remove(&root().join(name)).unwrap());
+
+        for _ in 0..2 {
+            assert_eq!(
+                accounts::open(disk.clone(), root(), SIZE).err().unwrap().kind(),
+                ErrorKind::InvalidData
+            );
+        }
+        remove(&*disk, root()).unwrap();
+        accounts::open(disk, root(), SIZE).unwrap();
+    }
+}
+
+#[test]
+fn a_journal_of_an_earlier_release_opens_without_a_mark() {
+    let disk = crashed_bank(Loss::Everything, false);
+    assert!(disk.names().remove(&root().join("kseg-journal.mark")).unwrap());
+
+    assert_eq!(accounts::balances(&accounts::open(disk, root(), SIZE).unwrap()).unwrap(), [-2, 2]);
+}
+
+#[test]
+fn a_replay_reports_a_damaged_last_commit() {
+    for closes in [false, true] {
+        let disk = Arc::new(PowerLoss::new());
+        let journal = Journal::create(disk.clone(), root(), 1 << 20).unwrap();
+        [2, 3].into_iter().for_each(|number| journal.commit(&entry(number)).unwrap());
+
+        if closes {
+            journal.close();
+            edit_first_file(&disk, |bytes| bytes[2 * BLOCK..].fill(0));
+        } else {
+            edit_first_file(&disk, |bytes| bytes[3 * BLOCK] ^= 1);
+        }
+        assert_eq!(read(&*disk), (vec![2], vec![2 * BLOCK as u64]));
+    }
+}
+
+#[test]
+fn no_commit_succeeds_after_the_removal_of_a_file() {
+    for name in ["memory", "default", "mmap", "std+direct", "uring", "uring+direct"] {
+        for removed in [&FILE_NAMES[..1], &FILE_NAMES[1..], &FILE_NAMES] {
+            let Ok(backend) = kseg_io_backends::open(name) else { continue };
+            let dir = tempfile::tempdir().unwrap();
+            let open = || accounts::open(backend.clone(), dir.path(), 8 << 20).unwrap();
+            let bank = open();
+            accounts::transfer(&bank, 1).unwrap();
+
+            removed.iter().for_each(|file| _ = backend.names().remove(&dir.path().join(file)).unwrap());
+            assert!(matches!(bank.commit(&[0; 16]), Err(Error::Removed(_))), "{name}");
+            drop(bank);
+
+            assert_eq!(accounts::balances(&open()).unwrap(), [-1, 1], "{name}");
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kseg_io_backends::env::{self, simulation};
-use kseg_io_backends::{Call, Fault, Faulty, IoError, Loss, Metered, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, IoError, Loss, Metered, PowerLoss};
 use kseg_journal::{Error, Event, FILE_NAMES, Follower, Journal, Journaled, Location, Mark, Target};
 
 use crate::sample::{random_seed, simulation_seeds};
@@ -20,6 +20,7 @@ use crate::{BLOCK, root};
 const SIZE: u64 = 8 * BLOCK as u64;
 /// The third byte of a retained entry.
 const COPY: u8 = 1;
+const MARK_NAME: &str = "kseg-journal.mark";
 
 fn below(end: u64) -> u64 {
     env::random() % end
@@ -33,6 +34,8 @@ struct Model {
     /// The values up to which no entry may be replayed.
     freed: [u8; 2],
     refused: BTreeSet<(usize, u8)>,
+    /// Whether a full disk has refused the latest write of the mark, or a power loss may have undone it.
+    mark_lags: bool,
 }
 
 /// The caller's files. The lock is never held across a simulated call.
@@ -60,6 +63,44 @@ impl Target for Counters {
         env::yield_now();
         Ok(())
     }
+}
+
+/// The counters of a recovery from a copy of the disk.
+struct Recovered(Mutex<[u8; 2]>);
+
+impl Target for Recovered {
+    fn apply(&self, entry: &[u8]) -> io::Result<()> {
+        self.0.lock().unwrap()[usize::from(entry[0])] = entry[1];
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Removes one file or both of the journal's, or with `overwrites` changes one. Returns a description.
+fn damage(disk: &PowerLoss, overwrites: bool) -> String {
+    let name = [FILE_NAMES[0], FILE_NAMES[1], MARK_NAME][below(5) as usize % 3];
+    let path = root().join(name);
+    let mut bytes = disk.names().read(&path, 1 << 30).unwrap().unwrap_or_default();
+
+    // Most of a block is padding.
+    let block = below(bytes.len().div_ceil(BLOCK).max(1) as u64) as usize * BLOCK;
+    let at = block + below(if below(2) == 0 { 90 } else { BLOCK as u64 }) as usize;
+    let kind = below(if overwrites && at < bytes.len() { 6 } else { 2 });
+    match kind {
+        0 => _ = disk.names().remove(&path).unwrap(),
+        1 => FILE_NAMES.iter().for_each(|name| _ = disk.names().remove(&root().join(name)).unwrap()),
+        2 => bytes[at] ^= 1 << below(8),
+        3 => bytes.chunks_mut(512).nth(at / 512).unwrap().fill(0),
+        4 => bytes[block..].fill(0),
+        _ => bytes.truncate(block),
+    }
+    if kind > 1 {
+        disk.names().write(&path, &bytes, true).unwrap();
+    }
+    format!("damage {kind} at byte {at} of {name}")
 }
 
 struct World {
@@ -93,13 +134,17 @@ impl World {
     fn new(disk: PowerLoss, counters: Counters, is_manual: bool) -> World {
         let disk = Arc::new(disk);
         let files = counters.clone();
-        let backend = Faulty::with_rule(disk.clone(), move |call, _, _| {
+        let backend = Faulty::with_rule(disk.clone(), move |call, path, _| {
             env::yield_now();
             // The caller of `remove` syncs its files, at the latest possible moment.
             if is_manual && matches!(call, Call::Remove | Call::Rename) {
                 files.with(|model| model.synced = model.written);
             }
-            match (call, below(60)) {
+            let choice = below(60);
+            if call == Call::Write && path.to_string_lossy().contains(MARK_NAME) {
+                files.with(|model| model.mark_lags = choice <= 1);
+            }
+            match (call, choice) {
                 (Call::Write, 0) => Some(Fault::on(call).error_after(below(2) * 4096, Fault::ENOSPC)),
                 (Call::Write | Call::Flush | Call::Remove | Call::SyncDir | Call::Lock, 1) => {
                     Some(Fault::on(call))
@@ -232,6 +277,34 @@ impl World {
         }
     }
 
+    /// Checks that a crashed `Journaled` opens, and that after damage it has all commits or fails.
+    fn check_damage(&self) {
+        let model = self.counters.with(|model| model.clone());
+        for round in 0..6 {
+            let loss = if round % 3 == 0 { Loss::Random(env::random()) } else { Loss::Nothing };
+            let disk = self.disk.after(loss);
+
+            // A power loss can undo the mark of the last commits, whose damage then looks like a torn write.
+            let is_damaged = round > 1 && !model.mark_lags;
+            let damage =
+                if is_damaged { damage(&disk, matches!(loss, Loss::Nothing)) } else { "no damage".into() };
+
+            match Journaled::open(Arc::new(disk), root(), SIZE, Recovered(Mutex::new(model.synced))) {
+                Ok(opened) => {
+                    let values = *opened.target().0.lock().unwrap();
+                    let is_whole = (0..2).all(|key| values[key] >= model.committed[key]);
+                    assert!(is_whole, "{loss:?} and {damage} left {values:?}: {model:?}");
+                }
+                Err(error) => {
+                    assert!(
+                        is_damaged && error.kind() == io::ErrorKind::InvalidData,
+                        "{loss:?} and {damage}: {error}"
+                    );
+                }
+            }
+        }
+    }
+
     /// Checks the recovery from a power loss at this moment. Returns the disk and the recovered counters.
     fn check(&self) -> (PowerLoss, [u8; 2]) {
         let before = self.counters.with(|model| model.clone());
@@ -279,8 +352,13 @@ fn run(is_manual: bool) -> bool {
             }
         });
 
+        if !is_manual {
+            world.check_damage();
+        }
+
         let recovered;
         (disk, recovered) = world.check();
+        counters.with(|model| model.mark_lags = true);
         counters.with(|model| model.written = if is_manual { recovered } else { model.synced });
     }
     counters.with(|model| model.committed != [0; 2])
