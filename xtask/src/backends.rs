@@ -25,6 +25,7 @@ const IMITATED: [&str; 4] = ["uring+direct", "std+direct", "uring", "uring,inlin
 
 /// Filters for the store's tests that `KSEG_TEST_BACKEND` affects.
 const STORE_TESTS: &[&str] = &[
+    "backup::access::",
     "backup::backup_holds_records",
     "backup::busy::backup_finishes_next_to_a_busy_writer",
     "backup::concurrent::backup_is_consistent",

@@ -99,7 +99,9 @@ fn no_value_in_a_manifest_makes_a_restore_panic_or_leave_its_target() {
                 Ok(_) => drop(Store::open_read_only(parent.join(name)).unwrap()),
                 Err(error) => {
                     assert!(!error.to_string().contains(char::is_control), "{error}");
-                    assert!(!parent.join(name).exists() || files(&parent.join(name)).is_empty());
+                    let target = parent.join(name);
+                    let notice = [".lock", "kseg-topics.json"].map(|file| target.join(file));
+                    assert!(!target.exists() || files(&target) == notice);
                 }
             }
             std::fs::remove_dir_all(parent.join(name)).ok();

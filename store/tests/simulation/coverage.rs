@@ -37,7 +37,6 @@ rare_paths! {
     RestoredTopic "a topic is restored from a backup",
     OutsideRead "another process reads a partition",
     LiveCopy "a running store is copied",
-    RepairedCopy "such a copy lacks more than its newest records, and is repaired",
     SecondCopy "a store is copied over an earlier copy",
     Damage "a file is damaged",
     DamagedInnerFrame "the journal of a crashed store is damaged before its last frame",

@@ -304,7 +304,6 @@ impl Run {
                     let lacks_more =
                         simulation::process(simulation::DESCRIPTOR_LIMIT, || repair_copy(&disk, path));
                     if lacks_more.is_ok_and(|lacks_more| lacks_more) {
-                        self.reach(RarePath::RepairedCopy);
                         opened = self.open_copy(disk, path);
                     }
                 }

@@ -56,17 +56,13 @@ fn repair_applies_the_deletions_that_only_the_journal_has() {
 #[test]
 fn the_manifest_reveals_a_lost_file() {
     for (name, file) in [("closed", "events-0/00000000000000000000.log"), ("killed", "kseg-journal.0")] {
-        for (root, has_identity) in unpack(name).into_iter().zip([false, true, true, true, true]) {
+        for root in unpack(name) {
             let path = root.path().join(name);
             assert!(path.join("kseg-manifest").exists());
             fs::remove_file(path.join(file)).unwrap();
 
-            let opened = builder().open(&path);
-            let report = match has_identity && name == "killed" {
-                // The identity shows that this is a copy of an open store, which accepts and reports its losses.
-                true => opened.unwrap().recovery().to_string(),
-                false => opened.and_then(|store| store.topic("events")).unwrap_err().to_string(),
-            };
+            let report =
+                builder().open(&path).and_then(|store| store.topic("events")).unwrap_err().to_string();
             assert!(report.contains(file), "{report}");
         }
     }
