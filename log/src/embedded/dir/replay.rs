@@ -18,8 +18,8 @@
 //! | For an unwritable partition of a store | It waits in the data directory, and the topic is unavailable until it is writable |
 //! | For another partition that cannot be opened | Moved to its `kseg-journal-pending` file, which its next open applies |
 //!
-//! An invalid last frame is damage if it was written completely, or if the manifest claims it. Otherwise a crash may have torn
-//! it, and it is dropped with a warning. If one changed bit explains a dropped frame, or a store's manifest has its offsets, the
+//! An invalid last frame is damage if no torn write explains it, or if the manifest claims it. Otherwise,
+//! it is dropped with a warning. If one changed bit explains a dropped frame, or a store's manifest has its offsets, the
 //! warning of each partition names them, and empty batches keep them from being reused. A frame that a killed process did not
 //! finish causes no warning.
 //!

@@ -104,9 +104,9 @@ impl Damage {
             Event::Damage { path, position, ends_early, .. } => {
                 Some(Damage { may_be_unwritten: ends_early, ..at(path, position) })
             }
-            Event::InvalidLastFrame { path, position, was_complete, .. } => Some(Damage {
+            Event::InvalidLastFrame { path, position, was_complete, may_be_torn, .. } => Some(Damage {
                 is_last_frame: true,
-                may_be_torn: !was_complete,
+                may_be_torn,
                 may_be_unwritten: !was_complete,
                 ..at(path, position)
             }),
