@@ -7,13 +7,14 @@ use std::path::Path;
 
 use bytes::BytesMut;
 use kseg_format::{
-    Batch, BatchFate, DecodeError, FilterError, FilterOptions, Offset, ProducerId, Record, Retention,
-    Timestamp,
+    Batch, BatchFate, DecodeError, Expected, FilterError, FilterOptions, Found, Offset, Place, ProducerId,
+    Record, Retention, Timestamp,
 };
 use kseg_log::LastRecord;
 use kseg_log::cleanup::SealedSegment;
 
 use crate::error::{Error, Result};
+use crate::gapless::Gapless;
 use crate::key_check::KeyCheck;
 use crate::offset_map::OffsetMap;
 use crate::options::NullKey;
@@ -47,6 +48,7 @@ impl Cleaner {
         let modified = last.segment().modified()?;
         writes.submit(WriteCommand::Begin { base: first.base_offset(), modified })?;
         let mut out = BytesMut::new();
+        let mut gapless = log.forbids_gaps().then(|| Gapless::new(log, first.base_offset()));
         for sealed in group {
             // Cover the whole segment, even past the end of the map, so the new transaction index is
             // complete.
@@ -68,7 +70,9 @@ impl Cleaner {
                 producers: &producers,
                 high_watermark: log.high_watermark(),
                 markers_kept_from: log.markers_kept_from().unwrap_or(Offset::new(i64::MAX)),
+                tombstones_kept_from: log.tombstones_kept_from().unwrap_or(Offset::new(i64::MAX)),
                 log_start: log.log_start_offset(),
+                previous_end: sealed.base_offset(),
                 last_epoch: None,
                 now: work.dirty.now,
                 keep_legacy_deletes: segment.modified()?.is_none_or(|m| millis(m) > work.keep_deletes_after),
@@ -112,7 +116,10 @@ impl Cleaner {
                         continue;
                     }
                     if work.write {
-                        let batches = out.split().freeze();
+                        let batches = match &mut gapless {
+                            Some(gapless) => gapless.close_gaps(&out.split()).freeze(),
+                            None => out.split().freeze(),
+                        };
                         let written = batches.len() as u64;
                         writes.submit(WriteCommand::Batches(batches))?;
                         work.pace.moved(written);
@@ -128,6 +135,10 @@ impl Cleaner {
                 log.release_idle_segments()?;
             }
         }
+        if let Some(gapless) = gapless.filter(|_| work.write) {
+            writes.submit(WriteCommand::Batches(gapless.finish(last.end_offset()).freeze()))?;
+        }
+
         stats.segments_read += group.len() as u64;
         stats.segments_written += u64::from(!work.write);
         writes.submit(WriteCommand::Complete(group))
@@ -169,7 +180,11 @@ struct RetentionRules<'k> {
     high_watermark: Offset,
     /// Markers and tombstones from this offset on do not expire.
     markers_kept_from: Offset,
+    /// Nor do the tombstones that a consumer has yet to read.
+    tombstones_kept_from: Offset,
     log_start: Offset,
+    /// The offset after the previous batch in this segment.
+    previous_end: Offset,
     /// The leader epoch of the previous batch in this segment.
     last_epoch: Option<kseg_format::LeaderEpoch>,
     now: Timestamp,
@@ -193,6 +208,7 @@ impl RetentionRules<'_> {
     fn judge(&mut self, batch: &Batch<'_>) -> Result<BatchFate, DecodeError> {
         batch.check_known()?;
         check_offsets(self.sealed, batch)?;
+        self.check_order(batch)?;
         let useless = if batch.is_control() {
             self.transactions.on_control(batch)?
         } else {
@@ -216,6 +232,22 @@ impl RetentionRules<'_> {
             (false, true) => BatchFate::Delete,
             (false, false) => BatchFate::DeleteEmpty,
         })
+    }
+
+    /// Fails if `batch` overlaps the previous one. Removing either would hide the damaged base offset.
+    fn check_order(&mut self, batch: &Batch<'_>) -> Result<(), DecodeError> {
+        let base = batch.base_offset().unwrap_or(batch.last_offset());
+        if base < self.previous_end {
+            return Err(DecodeError::Corrupt {
+                field: "base offset",
+                place: Place::Batch(0),
+                expected: Expected::Words("offsets above those of the previous batch"),
+                found: Found::Value(base.get()),
+            });
+        }
+
+        self.previous_end = batch.next_offset();
+        Ok(())
     }
 
     /// Compares offsets rather than sequences, because a producer may restart at sequence 0 in each
@@ -286,7 +318,7 @@ impl Retention for RetentionRules<'_> {
             return false;
         }
         record.value().is_some()
-            || record.offset() >= self.markers_kept_from
+            || record.offset() >= self.markers_kept_from.min(self.tombstones_kept_from)
             // The map lacks this tombstone, so its older values remain. A crash can undo their deletion.
             || record.offset() < self.log_start
             || self.tombstones.is_some_and(|earlier| earlier.unmapped.contains(&record.offset()))

@@ -36,6 +36,7 @@ mod checkpoints;
 mod copy;
 mod dirty;
 mod error;
+mod gapless;
 mod grouping;
 #[cfg(any(doc, doctest))]
 pub mod guides;

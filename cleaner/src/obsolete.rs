@@ -10,6 +10,7 @@ use kseg_log::cleanup::{Rewrite, SealedSegment};
 
 use crate::backlog::free_space;
 use crate::error::Result;
+use crate::gapless::Gapless;
 use crate::offset_map::OffsetMap;
 use crate::round::RoundContext;
 use crate::stats::RoundStats;
@@ -67,9 +68,13 @@ pub(crate) fn free_first(
 
     for run in segments.chunk_by(|a, b| is_obsolete(a) == is_obsolete(b)).filter(|run| is_obsolete(&run[0])) {
         work.pace.check()?;
-        let modified = run[run.len() - 1].segment().modified()?;
-        let empty = rewrite.begin_replacement(run[0].base_offset())?.finish(modified)?;
-        rewrite.replace_segments(run, &[empty])?;
+        let (first, last) = (&run[0], &run[run.len() - 1]);
+        let empty = rewrite.begin_replacement(first.base_offset())?;
+        if work.log.forbids_gaps() {
+            let batches = Gapless::new(work.log, first.base_offset()).finish(last.end_offset());
+            empty.append(Offset::new(last.end_offset().get() - 1), batches.freeze())?;
+        }
+        rewrite.replace_segments(run, &[empty.finish(last.segment().modified()?)?])?;
 
         for sealed in run {
             stats.bytes_read += sealed.size();

@@ -181,7 +181,7 @@ pub(crate) fn check_offsets(sealed: &SealedSegment, batch: &Batch<'_>) -> Result
 }
 
 /// The position of the last offset delta in a magic 2 batch header.
-const LAST_OFFSET_DELTA: usize = 23;
+pub(crate) const LAST_OFFSET_DELTA: usize = 23;
 
 fn checksums_valid(bytes: &[u8]) -> bool {
     Batches::new(bytes).all(|batch| batch.is_ok_and(|batch| batch.verify().is_ok()))

@@ -62,6 +62,7 @@ own_files! {
     EVICTING_SEGMENT       "kseg-evicting."         Prefix Partition "A part of a file that a recovery reads back.",
     STATE                  "kseg-state"             Name   Partition "The checkpoint of a standalone log.",
     SETTINGS               "kseg-settings.json"     Name   Partition "The settings of a standalone log.",
+    NEEDS                  "kseg-needs"             Name   Partition "The data that producers and followers need.",
     ROLLING_CHECKPOINT     "kseg-rolling-checkpoint" Name  Partition "The checkpoint of a `RollingLog`.",
     LOG_START              "kseg-log-start"         Name   Partition "The offset of the latest durable deletion.",
     OFFLOADED              "kseg-offloaded.json"    Name   Partition "The archive that has the older segments.",

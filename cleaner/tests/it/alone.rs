@@ -104,7 +104,7 @@ fn a_closed_log_has_no_replaced_values_and_no_unexplained_gap() {
     log.close().unwrap();
 
     let size: u64 = disk.names().list(Path::new(DIR)).unwrap().iter().map(|entry| entry.len).sum();
-    assert!(size < 601_000, "{size}");
+    assert!(size < 602_000, "{size}");
     assert_eq!(Log::open_read_only(Path::new(DIR), disk.clone()).unwrap().gaps().count(), 0);
 
     assert_eq!(checkpoint(&disk), "0\n1\nt 0 4\n");

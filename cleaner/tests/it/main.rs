@@ -5,6 +5,7 @@ mod cases;
 mod concurrency;
 mod faults;
 mod fixture;
+mod gapless;
 mod manager;
 mod mapping;
 mod properties;

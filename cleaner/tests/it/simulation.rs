@@ -3,6 +3,7 @@
 //! Each seed has several lives of a process. In each, two threads make random calls until a fault or a random end.
 
 mod calls;
+mod losses;
 mod model;
 mod reopening;
 mod repairs;
@@ -37,6 +38,14 @@ struct Life {
     log: Arc<Log>,
     dir: Option<LogDir>,
     manager: Arc<Manager>,
+    kind: Kind,
+}
+
+/// The way in which a seed opens its log.
+#[derive(Clone, Copy, Debug)]
+struct Kind {
+    has_dir: bool,
+    is_replica: bool,
 }
 
 fn below(limit: u64) -> u64 {
@@ -45,21 +54,35 @@ fn below(limit: u64) -> u64 {
 
 #[test]
 fn random_calls_on_a_compacted_log_lose_and_revive_nothing() {
-    let fails = |&seed: &u64| std::panic::catch_unwind(|| simulation::run(seed, move || run(seed))).is_err();
-    let failed = Vec::from_iter(simulation_seeds(16, 2000).filter(fails));
+    run_seeds(16, || Kind { has_dir: below(2) == 0, is_replica: true });
+}
+
+#[test]
+fn a_standalone_log_has_all_synced_records_or_fails() {
+    run_seeds(6, || Kind { has_dir: false, is_replica: false });
+}
+
+#[test]
+fn a_directory_without_replicas_has_all_synced_records_or_fails() {
+    run_seeds(6, || Kind { has_dir: true, is_replica: false });
+}
+
+fn run_seeds(sample: u64, kind: fn() -> Kind) {
+    let fails =
+        |&seed: &u64| std::panic::catch_unwind(|| simulation::run(seed, move || run(seed, kind()))).is_err();
+    let failed = Vec::from_iter(simulation_seeds(sample, 2000).filter(fails));
     assert_eq!(failed, [0_u64; 0], "these seeds failed");
 }
 
-fn run(seed: u64) {
+fn run(seed: u64, kind: Kind) {
     let spec = BACKENDS[below(BACKENDS.len() as u64) as usize];
-    let has_dir = below(2) == 0;
-    println!("seed {seed}: {spec}, in a data directory: {has_dir}");
+    println!("seed {seed}: {spec}, {kind:?}");
 
     let mut disk = Arc::new(PowerLoss::imitating(spec.parse().unwrap(), seed));
     let model = Arc::new(Mutex::new(Model::default()));
     let stale = Arc::new(Mutex::new(Stale::default()));
     for _ in 0..LIVES {
-        let life = Life::open(&disk, has_dir);
+        let life = Life::open(&disk, kind);
         model.lock().check_reopened(&life.log);
 
         let has_fault = plan_fault(&disk);
@@ -72,7 +95,10 @@ fn run(seed: u64) {
 
         life.end(&mut model.lock());
         drop(life);
-        repairs::check(&disk, has_dir);
+        repairs::check(&disk, kind);
+        if !kind.is_replica {
+            losses::check(&disk, kind, model.lock().durable());
+        }
 
         if has_fault || below(2) == 0 {
             println!("power loss");
@@ -84,7 +110,7 @@ fn run(seed: u64) {
             }));
         }
     }
-    model.lock().check_reopened(&Life::open(&disk, has_dir).log);
+    model.lock().check_reopened(&Life::open(&disk, kind).log);
 }
 
 /// Schedules a fault in every second life, and returns whether it has.
@@ -102,7 +128,11 @@ fn plan_fault(disk: &PowerLoss) -> bool {
 }
 
 impl Life {
-    fn open(disk: &Arc<PowerLoss>, has_dir: bool) -> Life {
+    fn open(disk: &Arc<PowerLoss>, kind: Kind) -> Life {
+        Life::try_open(disk, kind).expect("a crash or a full disk alone fails no open")
+    }
+
+    fn try_open(disk: &Arc<PowerLoss>, kind: Kind) -> kseg_log::Result<Life> {
         let is_traced = std::env::var_os("KSEG_TRACE").is_some();
         let backend: Arc<dyn Backend> = Arc::new(Faulty::with_rule(disk.clone(), move |call, path, _| {
             env::sleep(Duration::from_micros(below(200)));
@@ -116,20 +146,22 @@ impl Life {
         let manager =
             Manager::new(ManagerOptions::default(), backend.clone(), Arc::new(SystemClock)).unwrap();
 
-        if !has_dir {
-            let log = Arc::new(
-                Log::open_replica(&root.join("t-0"), OpenOptions { config, ..OpenOptions::new(backend) })
-                    .unwrap(),
-            );
+        if !kind.has_dir {
+            let open = if kind.is_replica { Log::open_replica } else { Log::open_unreplicated };
+            let log = Arc::new(open(root.join("t-0"), OpenOptions { config, ..OpenOptions::new(backend) })?);
             manager.add(root, log.clone()).unwrap();
-            return Life { log, dir: None, manager };
+            return Ok(Life { log, dir: None, manager, kind });
         }
 
-        let dir =
-            LogDir::open_replica(root, LogDirOptions { config, ..LogDirOptions::new(backend) }).unwrap();
+        let open = if kind.is_replica { LogDir::open_replica } else { LogDir::open_unreplicated };
+        let dir = open(root, LogDirOptions { config, ..LogDirOptions::new(backend) })?;
+        if !kind.is_replica && dir.topics()?.is_empty() {
+            // The journal takes only the records of a topic with an id.
+            dir.create_topic("t", 1, CONFIG)?;
+        }
         dir.set_compaction(Some(manager.clone()));
-        let log = dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap();
-        Life { log, dir: Some(dir), manager }
+        let log = dir.get_or_create(&TopicPartition::new("t", 0), None)?;
+        Ok(Life { log, dir: Some(dir), manager, kind })
     }
 
     /// Closes the log, abandons it or leaves it to be dropped.

@@ -489,12 +489,12 @@ fn markers_and_tombstones_are_kept_from_the_set_offset() {
     }
     fixture.put(&[kv("last", "v")]);
 
-    fixture.log.keep_markers_from(Some(Offset::new(4)));
+    fixture.log.keep_markers_from(Some(Offset::new(4))).unwrap();
     fixture.clean_twice(NOW);
     fixture.clean_twice(NOW + 2 * DAY);
     assert_eq!(fixture.all_offsets(), [4, 5, 6]);
 
-    fixture.log.keep_markers_from(None);
+    fixture.log.keep_markers_from(None).unwrap();
     fixture.clean_twice(NOW + 4 * DAY);
     assert_eq!(fixture.all_offsets(), [4, 6], "the last batch of the producer keeps its marker");
 }
@@ -569,7 +569,7 @@ fn the_first_batch_of_an_epoch_keeps_its_header_from_the_set_offset() {
         fixture.log.append_as_follower(batch.freeze(), kseg_format::LeaderEpoch::new(epoch)).unwrap();
     }
 
-    fixture.log.keep_markers_from(Some(Offset::new(2)));
+    fixture.log.keep_markers_from(Some(Offset::new(2))).unwrap();
     fixture.clean();
 
     assert_eq!((fixture.last_offsets(), fixture.offsets()), (vec![3, 5], vec![5]));

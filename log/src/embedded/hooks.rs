@@ -27,6 +27,7 @@ use crate::formats::chunk::{Chunk, ChunkKind};
 use crate::formats::manifest::{Change, PartitionClaim};
 use crate::kafka::config::ConfigResolver;
 use crate::kafka::dir::DirInner;
+use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::Marks;
@@ -167,6 +168,16 @@ pub(crate) fn open_log(
     mode: RecoveryMode,
 ) -> Result<Arc<Log>> {
     dir.open_claimed(partition, claim, options, mode)
+}
+
+/// Returns whether the manifest has a claim about the log.
+pub(crate) fn has_claims(log: &Inner) -> bool {
+    log.shared.as_deref().is_some_and(has_manifest)
+}
+
+/// Returns whether a directory's manifest has claims about its logs.
+pub(crate) fn has_manifest(dir: &DirShared) -> bool {
+    dir.store.manifest.is_store()
 }
 
 /// Returns the segments that the log must have, if they are known.

@@ -6,7 +6,7 @@
 //!
 //! | Evidence | GapStatus |
 //! |---|---|
-//! | A store's manifest lists a missing segment, an index has no `.log` file, or another file refers to the offsets | Lost |
+//! | A manifest or a standalone log's checkpoint claims the offsets, an index has no `.log` file, or another file refers to the offsets | Lost |
 //! | The gap ends at or before the log start offset | Explained |
 //! | Before the first segment: a `.deleted` file is in the gap, or a broker has checkpointed a log start below that segment, and the topic may be tiered | Explained |
 //! | Before the first segment: a broker has shut down cleanly with such a log start, and the topic is not tiered | Lost |
@@ -28,6 +28,7 @@ use kseg_io_backends::{Backend, OpenHow};
 use kseg_segment::BatchReader;
 
 use crate::kafka::config::{ConfigOrigin, ConfigResolver};
+use crate::kafka::partition::open::Checkpoint;
 use crate::kafka::topic_name::CLUSTER_METADATA_TOPIC;
 
 /// The number of bytes at the start of a segment that are searched for marks of compaction.
@@ -174,6 +175,13 @@ impl Sample {
         }
         Some(sample)
     }
+}
+
+/// Returns whether the checkpoint of the standalone log in `dir` shows that `gap`, which ends at a segment, had records.
+pub(crate) fn is_claimed_by_log(backend: &dyn Backend, dir: &Path, gap: &Range<Offset>) -> bool {
+    // The caller reports unreadable files itself.
+    let stored = Checkpoint::read_current(backend, dir).ok().flatten();
+    stored.is_some_and(|stored| matches!(stored.claims(backend, dir, gap), Ok(true)))
 }
 
 /// Returns whether a partition is known not to be compacted. It is `checkpointed` if it has a recovery point.

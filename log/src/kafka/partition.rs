@@ -40,10 +40,12 @@ mod lease;
 mod lost_file;
 pub(crate) mod marks;
 pub(crate) mod metadata;
+pub(crate) mod needs;
 mod no_space;
 pub(crate) mod observer;
 pub(crate) mod offloaded;
 pub(crate) mod offset_checkpoint;
+mod own_state;
 mod planned_append;
 mod pressure;
 pub(crate) mod producer_tracking;
@@ -84,7 +86,8 @@ use crate::kafka::partition::group_commit::GroupCommit;
 use crate::kafka::partition::lease::Lease;
 use crate::kafka::partition::marks::Marks;
 use crate::kafka::partition::observer::Observer;
-use crate::kafka::partition::open::{LoadReport, OpenCheckpoint};
+use crate::kafka::partition::open::LoadReport;
+use crate::kafka::partition::own_state::OpenCheckpoint;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::truncations::Truncations;
 use crate::kafka::partition::versioned::Versioned;
@@ -228,6 +231,10 @@ pub(crate) struct Inner {
     has_reserve: bool,
     /// Present if the log has its own checkpoint file. It is locked before `marks`.
     pub(crate) checkpoint: Option<Mutex<OpenCheckpoint>>,
+    /// Whether that file is the evidence of what the log holds. A data directory has its manifest instead.
+    keeps_evidence: bool,
+    /// The contents of `kseg-needs`. Held during a write, after `writer`.
+    needs: Mutex<needs::Needs>,
     /// Excludes other writers until the log is closed or abandoned. Declared last so that it is dropped last.
     pub(crate) folder_lock: Mutex<Option<FolderLock>>,
 }
@@ -317,9 +324,9 @@ impl Inner {
         self.mode.is_only_copy() || self.shared.as_ref().is_some_and(|dir| dir.settings.syncs_before_roll())
     }
 
-    /// Returns whether the log has neither replicas nor a data directory, so that it must notice its own losses.
-    fn is_alone(&self) -> bool {
-        self.mode == Mode::Unreplicated && self.shared.is_none()
+    /// Returns whether a checkpoint or a manifest records the segments that must exist.
+    fn knows_contents(&self) -> bool {
+        self.keeps_evidence || hooks::has_claims(self)
     }
 
     /// Reports an error in `result` to the data directory, which may go offline.

@@ -19,7 +19,7 @@ use crate::kafka::dir::{DirContents, LogDir};
 use crate::kafka::partition::producer_tracking::no_producers;
 use crate::kafka::partition::unsynced_rolls::UnsyncedRoll;
 use crate::kafka::producer::ProducerState;
-use crate::kafka::topic_name::{DirKind, parse_dir_name};
+use crate::kafka::topic_name::{DirKind, parse_dir_name, standalone_partition};
 use crate::own_files::ROLLING_CHECKPOINT;
 use crate::verify::Problem;
 use crate::verify::walk::{Item, Walk};
@@ -55,8 +55,13 @@ impl Scope {
             Some((path, id, kind))
         };
         let rolling = || (path.to_owned(), TopicPartition::new(ROLLING_TOPIC, 0), DirKind::Current);
+        let has_state = matches!(backend.names().stat(&path.join(crate::own_files::STATE)), Ok(Some(_)));
+        let standalone = path.file_name().filter(|_| has_state).map(standalone_partition);
         let only = match (LogDir::inspect(backend, path)?, parse(path.to_owned())) {
             (DirContents::DataDir, _) => None,
+            (DirContents::Partition | DirContents::Other, None) if standalone.is_some() => {
+                standalone.map(|partition| (path.to_owned(), partition, DirKind::Current))
+            }
             (DirContents::Partition | DirContents::Other, None)
                 if is_rolling_log(backend, path) && has_files_of_rolling_log(backend, path)? =>
             {

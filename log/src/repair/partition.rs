@@ -7,6 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{AbortedTransaction, EpochEntry, LeaderEpoch, Offset, print_epochs};
+use kseg_io_backends::SlotFile;
 use kseg_segment::{FileKind, parse_file_name};
 
 use super::action::Save;
@@ -19,9 +20,11 @@ use super::replay::Replay;
 use super::survey::{Expectations, Segment, Survey};
 use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::PendingFile;
+use crate::kafka::partition::needs::Needs;
 use crate::kafka::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
 use crate::kafka::partition::unsynced_rolls::UnsyncedRoll;
 use crate::order;
+use crate::own_files::NEEDS;
 use crate::own_files::ROLLING_CHECKPOINT;
 use crate::verify::walk::leader_epochs;
 use crate::verify::{Finding, Problem, Report, Severity};
@@ -181,13 +184,18 @@ impl Partition<'_> {
             None => {
                 side.set_aside(dir.join(STATE_FILE), "it is damaged; the log will start at its first segment")
             }
-            Some(Some(state)) if state.recovery_point() > end => side.replace(
-                dir.join(STATE_FILE),
-                state.truncated_to(end).into_bytes(),
-                "lower the offsets to the log end",
-            ),
+            Some(Some(state)) if state.recovery_point() > end => {
+                side.replace(dir.join(STATE_FILE), state.changed_to(end), "lower the offsets to the log end")
+            }
+            Some(Some(state)) if state.claimed_start().is_some_and(|claimed| claimed < start) => side
+                .replace(
+                    dir.join(STATE_FILE),
+                    state.changed_to(end),
+                    "withdraw the claim to the lost segments",
+                ),
             Some(_) => {}
         }
+        self.accept_lost_snapshot(&mut side)?;
         if !self.is_unattended {
             // The upload of a segment that starts earlier would hide the intact remote copy of the lost records.
             let can_rename = !self.is_claimed && self.tiered_start.is_none();
@@ -200,6 +208,26 @@ impl Partition<'_> {
         draft.merge(dir, Ok(side));
         let segments = segments.iter().map(|segment| (segment.offsets.start, segment.size)).collect();
         Ok((draft, Repaired { end, segments }))
+    }
+
+    /// Plans to accept the loss of the snapshot that knows the producers of deleted segments.
+    fn accept_lost_snapshot(&self, side: &mut Draft) -> Result<()> {
+        let files = &self.files;
+        let needs = Needs::read(files.backend, files.dir)?;
+        let Some(offset) = needs.snapshot else { return Ok(()) };
+        let path = files.path(offset, FileKind::Snapshot);
+        if !self.is_damaged(&path) || files.snapshot(offset)?.is_some() {
+            return Ok(());
+        }
+
+        side.note(
+            StepKind::Lost,
+            &path,
+            "the producers of deleted segments are forgotten, so a retry can be stored twice",
+        );
+        let accepted = SlotFile::encode(&Needs { snapshot: None, ..needs }.encode());
+        side.replace(files.dir.join(NEEDS), accepted, "withdraw the claim to the lost snapshot");
+        Ok(())
     }
 
     /// Plans to remove the sizes that rolls have recorded, unless they show a hole that this repair leaves.

@@ -24,6 +24,8 @@ use crate::inspect::read_only::offloaded::stored_log_start;
 use crate::inspect::read_only::snapshot::FolderStamps;
 use crate::inspect::read_only::snapshot::take_left_over;
 use crate::inspect::rolling::is_rolling_log;
+use crate::kafka::config::has_broker_files;
+use crate::kafka::partition::needs::Needs;
 use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
@@ -157,7 +159,7 @@ impl<'a> Partition<'a> {
         } else if partition.log_start < first
             && !partition.report_orphans(0..first, &mut report)
             && !partition.segments.is_empty()
-            && let Some(epoch) = partition.epochs.iter().flatten().next()
+            && let Some(known_start) = partition.known_start()
         {
             // The epochs lag behind retention, whereas a store's manifest records it first.
             let has_lost_start = |key| {
@@ -169,11 +171,13 @@ impl<'a> Partition<'a> {
             let claim = key
                 .and_then(|key| directory.snapshot.recorded_claim(key))
                 .filter(|claim| claim.segments.is_some() || !directory.snapshot.stored.is_damaged);
-            let start = epoch.start_offset.max(claim.map_or(Offset::ZERO, |claim| claim.offsets.start));
+            let start = known_start.max(claim.map_or(Offset::ZERO, |claim| claim.offsets.start));
             let offsets = start.get().max(partition.log_start)..first;
-            partition.gap(None, offsets, false).into_iter().for_each(|found| report.add(found));
+            let is_claimed = partition.is_claimed(&offsets);
+            partition.gap(None, offsets, is_claimed).into_iter().for_each(|found| report.add(found));
         }
         partition.report_offloaded(&mut report);
+        partition.report_lost_snapshot(&mut report);
         let is_empty =
             partition.segments.is_empty() && partition.renamed.is_empty() && partition.orphans.is_empty();
         let synced_end = partition.checkpoint(RECOVERY_POINTS).or(partition.own_end);
@@ -190,6 +194,46 @@ impl<'a> Partition<'a> {
         let mut state = State { report, ..State::default() };
         state.transactions.dense_from = first;
         Ok(Self { state: Mutex::new(state), ..partition })
+    }
+
+    /// Returns the offset at which the first leader epoch, or the checkpoint of a standalone log, expects the first segment.
+    fn known_start(&self) -> Option<Offset> {
+        let first_epoch = self.epochs.iter().flatten().next();
+        let stored = Checkpoint::read_current(self.backend, self.dir).ok().flatten();
+        first_epoch.map(|epoch| epoch.start_offset).max(stored.and_then(|stored| stored.claimed_start()))
+    }
+
+    /// Returns whether the checkpoint of a standalone log claims `offsets`, which end at a segment.
+    fn is_claimed(&self, offsets: &Range<i64>) -> bool {
+        let offsets = Offset::new(offsets.start)..Offset::new(offsets.end);
+        !offsets.is_empty() && gap::is_claimed_by_log(self.backend, self.dir, &offsets)
+    }
+
+    /// Returns whether a standalone log that makes no gaps has reached `end` after its last sync.
+    fn has_passed_claim(&self, end: i64) -> bool {
+        let stored = Checkpoint::read_current(self.backend, self.dir).ok().flatten();
+        stored.is_some_and(|stored| stored.complete_from.is_some() && end > stored.recovery_point.get())
+    }
+
+    /// Reports the loss of the snapshot that knows the producers of deleted segments.
+    fn report_lost_snapshot(&self, report: &mut Report) {
+        let bases = self.segments.iter().map(|(base, _)| *base);
+        let Some(first) = bases.filter(|&base| base <= self.log_start).max().or(self.base(0)) else { return };
+        let first = Offset::new(first);
+        // A broker deletes that snapshot once it has a later one.
+        if first == Offset::ZERO
+            || has_broker_files(self.backend, self.directory.snapshot.root()).unwrap_or(false)
+        {
+            return;
+        }
+
+        let needs = Needs::read(self.backend, self.dir);
+        if let Ok(Some(_)) = needs.and_then(|needs| needs.lost_snapshot(self.backend, self.dir, first, first))
+        {
+            let path = self.dir.join(file_name(first, FileKind::Snapshot, Suffix::None));
+            let message = "the snapshot with the producers of deleted segments is lost, so a retry could be stored twice";
+            report.add(Finding::new(Problem::Snapshot, &path, message).error_if(true));
+        }
     }
 
     /// Reports the offsets that are only in an archive, or the damaged file that names it.
@@ -416,7 +460,8 @@ impl<'a> Partition<'a> {
         let gap = |offsets, bytes, referenced| Some(self.gap(Some(segment), offsets, referenced)?.at(bytes));
         // The summary keeps only the first gap, because several in one segment are marks of compaction.
         let inner = summary.first_gap.clone().filter(|_| summary.gaps == 1);
-        let inner = inner.and_then(|(offsets, bytes)| gap(offsets, bytes, false));
+        let is_raised = || next_base.is_none() && self.has_passed_claim(summary.end);
+        let inner = inner.and_then(|(offsets, bytes)| gap(offsets, bytes, is_raised()));
         let orphaned = self.report_orphans(summary.end.min(until)..until, report);
         let first_orphan = self.orphans.range(summary.end.min(until)..until).next().copied();
         let last = match next_base.map(|next| first_orphan.unwrap_or(next)) {
@@ -436,6 +481,7 @@ impl<'a> Partition<'a> {
                     && !self.directory.snapshot.stored.manifest.is_store;
                 let referenced = summary.overrun_indexes > 0 && (next > explained_to || is_emptied)
                     || !replacing && summary.overrun_indexes > 1
+                    || self.is_claimed(&(summary.end..next))
                     || !replacing && state.transactions.lacks_marker(|| self.snapshot(next));
                 gap(summary.end..next, summary.tail.clone(), referenced)
             }
@@ -533,18 +579,22 @@ impl<'a> Partition<'a> {
     /// Reads the synced end of a log without a data directory.
     fn read_own_end(&self) -> Option<Offset> {
         // A broker ignores these files, so they can be outdated.
-        if self.checkpoint(RECOVERY_POINTS).is_some() {
+        let stored = Checkpoint::read_current(self.backend, self.dir).ok()?;
+        if self.checkpoint(RECOVERY_POINTS).is_some()
+            && stored.is_none_or(|stored| stored.complete_from.is_none())
+        {
             return None;
         }
-        let Some(state) = Checkpoint::read(self.backend, self.dir).ok()? else {
+        let Some(state) = stored else {
             return RollingLog::checkpointed_end(self.backend, self.dir).ok()?;
         };
 
         let Some(last) = self.segments.len().checked_sub(1) else { return Some(state.recovery_point()) };
 
-        // A truncation inside a batch leaves the log end above the last record.
+        // A replica's truncation inside a batch leaves the log end above the last record.
         let size = self.backend.names().stat(&self.path(last)).ok()??.len;
-        let is_as_closed = state.is_closed_at(Offset::new(self.segments[last].0), size);
+        let is_as_closed =
+            state.complete_from.is_none() && state.is_closed_at(Offset::new(self.segments[last].0), size);
         (!is_as_closed).then(|| state.recovery_point())
     }
 

@@ -14,6 +14,7 @@ mod directories;
 mod durability;
 mod durable_reads;
 mod engines;
+mod evidence;
 mod faults;
 mod full_disk;
 mod image;

@@ -9,7 +9,7 @@ use futures::executor::block_on;
 use kseg_format::{Batches, Codec, TimestampType};
 use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, Moment, PowerLoss, Watched};
 use kseg_log::{
-    BatchWriter, BrokerConfig, Error, Isolation, Log, LogDir, LogDirOptions, OpenOptions, Timestamp,
+    BatchWriter, BrokerConfig, Error, Isolation, Log, LogDir, LogDirOptions, Offset, OpenOptions, Timestamp,
     TopicPartition, WriterOptions,
 };
 
@@ -252,12 +252,28 @@ fn a_sync_commits_in_a_directory_only_if_it_has_no_replicas() {
 }
 
 #[test]
-fn a_folder_without_a_partition_number_is_refused_with_the_remedy() {
+fn a_standalone_log_takes_any_folder_name() {
     let dir = tempfile::tempdir().unwrap();
 
-    for name in ["events", "my-events"] {
-        let refused = Log::open_unreplicated(&dir.path().join(name), OpenOptions::default()).unwrap_err();
-        assert!(refused.to_string().ends_with("a number, such as -0"), "{refused}");
+    for name in
+        ["events", "events-0", "my events", "événements-", "t-0.0123456789abcdef0123456789abcdef-delete"]
+    {
+        let log = Log::open(dir.path().join(name)).unwrap();
+        log.append_record(None, Some(name.as_bytes())).unwrap();
+        log.close().unwrap();
+
+        let log = Log::open(dir.path().join(name)).unwrap();
+        let values =
+            log.records(Offset::ZERO, Isolation::Committed).unwrap().map(|record| record.unwrap().value);
+        assert_eq!(Vec::from_iter(values), [Some(name.into())]);
     }
-    assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+}
+
+#[test]
+fn a_data_directory_is_not_opened_as_a_log() {
+    let dir = tempfile::tempdir().unwrap();
+    LogDir::open(dir.path()).unwrap().shutdown().unwrap();
+
+    let refused = Log::open(dir.path()).unwrap_err();
+    assert!(refused.to_string().contains("this is a data directory"), "{refused}");
 }

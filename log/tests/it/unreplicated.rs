@@ -66,7 +66,16 @@ fn durable_records_are_committed_after_a_kill() {
 
 #[test]
 fn the_report_of_a_replica_names_its_hidden_records() {
-    let log = filled(false).open();
+    let bench = on(Arc::new(PowerLoss::new()));
+    let log = bench.open();
+    (0..6).for_each(|_| _ = lead(&log, 1, 1000, 100));
+    log.advance_high_watermark(log.log_end_offset());
+    log.roll(None).unwrap();
+    (6..9).for_each(|_| _ = lead(&log, 1, 1000, 100));
+    log.sync().unwrap();
+    log.abandon();
+
+    let log = bench.open();
 
     assert_eq!(committed(&log), Vec::from_iter(0..6));
     let expected = "offsets 6 to 8 are hidden from committed reads until the high watermark advances\n";
@@ -115,7 +124,7 @@ fn the_loss_of_any_file_after_a_kill_is_harmless_or_reported() {
 }
 
 #[test]
-fn the_end_of_an_emptied_last_segment_is_unknown_after_a_kill() {
+fn the_end_of_an_emptied_last_segment_is_known_after_a_kill() {
     let bench = filled(true);
     let log = open(&bench).unwrap();
     lead(&log, 1, 1000, 100);
@@ -125,18 +134,21 @@ fn the_end_of_an_emptied_last_segment_is_unknown_after_a_kill() {
 
     let error = open(&bench).unwrap_err().to_string();
 
-    assert!(error.contains("offsets 6 to 8 are lost, and so are any later ones;"), "{error}");
+    assert!(error.contains("offsets 6 to 9 are lost;"), "{error}");
 }
 
 #[test]
-fn a_repair_reports_a_lost_last_segment_whose_end_is_unknown() {
+fn a_repair_reports_a_lost_last_segment_that_may_have_been_longer() {
     let bench = filled(false);
     remove(&bench, &name(6, "log"));
 
     let plan = Repair::new(bench.backend.clone()).plan(&bench.dir).unwrap();
 
     let lost = plan.steps().iter().filter(|step| step.kind == StepKind::Lost);
-    assert_eq!(Vec::from_iter(lost.map(|step| step.offsets.clone())), [None]);
+    assert_eq!(
+        Vec::from_iter(lost.map(|step| step.offsets.clone())),
+        [Some(Offset::new(6)..Offset::new(9)), None]
+    );
 }
 
 #[test]
@@ -205,16 +217,6 @@ fn a_lost_segment_that_has_the_log_start_is_reported() {
 }
 
 #[test]
-fn a_changed_offset_in_the_last_batch_is_reported() {
-    let bench = filled(false);
-    let mut bytes = contents(&bench, &name(6, "log"));
-    bytes[207] ^= 16;
-    overwrite(&bench, &name(6, "log"), &bytes);
-
-    assert_eq!(open(&bench).unwrap().load_report().lost_offsets, [Offset::new(8)..Offset::new(24)]);
-}
-
-#[test]
 fn a_raised_last_offset_in_a_closed_log_fails_each_open_until_a_repair() {
     for (byte, bit) in [(207, 1), (207, 16), (206, 1), (204, 64)] {
         let bench = filled(true);
@@ -241,20 +243,22 @@ fn no_append_or_truncation_leaves_a_gap() {
     assert!(matches!(follow(&log, 7, 8), Err(Error::InvalidArgument { .. })));
 
     log.truncate_to(Offset::new(4)).unwrap();
-    assert_eq!(log.log_end_offset().get(), 3);
+    assert_eq!(committed(&log), [0, 1, 2, 3]);
     log.close().unwrap();
 
-    assert_eq!(open(&bench).unwrap().log_end_offset().get(), 3);
+    assert_eq!(committed(&open(&bench).unwrap()), [0, 1, 2, 3]);
 }
 
 #[test]
 fn a_truncation_into_a_gap_of_a_compacted_log_is_no_loss() {
     let pairs = [("segment.index.bytes", "4096"), ("cleanup.policy", "compact")];
     let bench = Bench::on(Arc::new(PowerLoss::new()), &pairs);
-    let log = open(&bench).unwrap();
-    follow(&log, 0, 2).unwrap();
-    follow(&log, 7, 8).unwrap();
+    let replica = bench.open();
+    follow(&replica, 0, 2).unwrap();
+    follow(&replica, 7, 8).unwrap();
+    replica.close().unwrap();
 
+    let log = open(&bench).unwrap();
     log.truncate_to(Offset::new(5)).unwrap();
     log.close().unwrap();
 

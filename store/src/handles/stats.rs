@@ -81,6 +81,9 @@ pub struct PartitionStats {
     pub queued_bytes: u64,
     /// The number of offsets left to read, for each consumer with a saved position. Deleted offsets do not count.
     pub lag: BTreeMap<String, u64>,
+    /// The consumer for which compaction keeps tombstones beyond `delete.retention.ms`: the one that is furthest behind in a
+    /// compacted partition. [`delete_position`](crate::Partition::delete_position) releases them if it will never return.
+    pub tombstones_kept_for: Option<String>,
     /// Whether the last maintenance run kept the oldest segment, and so all later ones, from expiring because it has a
     /// timestamp that is still in the future.
     pub retention_blocked: bool,
@@ -106,7 +109,7 @@ impl Store {
         let stopped = stopped(catalog);
         for (name, topic) in dormant.iter().filter(|(name, _)| *name != positions::TOPIC) {
             for (index, log) in (0..).zip(&topic.logs) {
-                let mut stats = closed((name, topic.id), index, log, &positions);
+                let mut stats = closed((name, topic.id), index, log, topic.is_compacted, &positions);
                 let failed = failed.get(name).map(|error| (Health::Unavailable, Some(error.clone())));
                 if let Some(health) = stopped.clone().or(failed) {
                     (stats.state, stats.last_error) = health;
@@ -186,6 +189,7 @@ fn snapshot(
     let start_offset = queue.start_offset().get().unsigned_abs();
     let end_offset = log.readable_end(Isolation::HighWatermark).get().unsigned_abs();
     let (state, last_error) = queue.health();
+    let lag = lag((&topic.name, topic.id), index, start_offset..end_offset, positions);
     PartitionStats {
         topic: topic.name.clone(),
         index,
@@ -202,7 +206,8 @@ fn snapshot(
             .map(|end| end.get().unsigned_abs()),
         end_offset,
         queued_bytes: queue.queued_bytes() as u64,
-        lag: lag((&topic.name, topic.id), index, start_offset..end_offset, positions),
+        tombstones_kept_for: if log.config().cleanup_policy.compact { furthest_behind(&lag) } else { None },
+        lag,
         retention_blocked: log.is_retention_blocked(),
         damaged: queue.damage.list(log).iter().map(|damage| from_offsets(&damage.offsets)).collect(),
     }
@@ -213,9 +218,11 @@ fn closed(
     topic: (&str, Uuid),
     index: u32,
     log: &ClosedLog,
+    is_compacted: bool,
     positions: &BTreeMap<String, u64>,
 ) -> PartitionStats {
     let (start_offset, end_offset) = (log.start.get().unsigned_abs(), log.end.get().unsigned_abs());
+    let lag = lag(topic, index, start_offset..end_offset, positions);
     PartitionStats {
         topic: topic.0.to_owned(),
         index,
@@ -228,10 +235,17 @@ fn closed(
         archived_offset: None,
         end_offset,
         queued_bytes: 0,
-        lag: lag(topic, index, start_offset..end_offset, positions),
+        tombstones_kept_for: if is_compacted { furthest_behind(&lag) } else { None },
+        lag,
         retention_blocked: false,
         damaged: Vec::new(),
     }
+}
+
+/// Returns the consumer with the largest `lag`, unless all have read everything.
+fn furthest_behind(lag: &BTreeMap<String, u64>) -> Option<String> {
+    let behind = lag.iter().filter(|(_, offsets)| **offsets > 0);
+    behind.max_by_key(|(_, offsets)| **offsets).map(|(name, _)| name.clone())
 }
 
 fn lag(

@@ -27,7 +27,8 @@ pub(super) fn set_aside(catalog: &Catalog, failed: &[(TopicPartition, kseg_log::
         let state = |index| claimed.get(&TopicPartition::new(name, index)).copied().unwrap_or_default();
         let logs: Vec<ClosedLog> = (0..count).map(state).collect();
 
-        catalog.add_dormant(name.clone(), Dormant { id, logs, failed_in_recovery: true });
+        catalog
+            .add_dormant(name.clone(), Dormant { id, logs, is_compacted: false, failed_in_recovery: true });
         catalog.topics.lock().failed.insert(name.clone(), error.to_string());
     }
     Ok(())

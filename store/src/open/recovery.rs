@@ -43,10 +43,11 @@ pub(crate) fn recover(
     for (name, entry) in topics.iter().flatten().filter(|(name, _)| *name != TOPIC) {
         let logs =
             (0..entry.partitions).map(|index| untouched.get(&TopicPartition::new(name, index)).copied());
-        dormant.extend(
-            logs.collect::<Option<_>>()
-                .map(|logs| (name.clone(), Dormant { id: entry.id, logs, failed_in_recovery: false })),
-        );
+        dormant.extend(logs.collect::<Option<_>>().map(|logs| {
+            let is_compacted =
+                entry.config.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
+            (name.clone(), Dormant { id: entry.id, logs, is_compacted, failed_in_recovery: false })
+        }));
     }
     dormant.retain(|name, topic| {
         topic.id != Uuid::ZERO && !dir.is_broker_topic(name) && !store.catalog.is_deleted(name)

@@ -19,6 +19,7 @@ pub(crate) struct Dormant {
     pub(crate) id: Uuid,
     /// The partitions in index order.
     pub(crate) logs: Vec<ClosedLog>,
+    pub(crate) is_compacted: bool,
     /// Whether recovery has reported a lost or unwritable file, so that only the caller tries to open the topic again.
     pub(crate) failed_in_recovery: bool,
 }

@@ -11,7 +11,8 @@ use kseg_log::{Log, LogConfig, TopicPartition};
 use crate::space::removals;
 use crate::space::reserve::Permit;
 use crate::sync::{Condvar, Instant, Mutex, current, on_threads};
-use crate::topics::catalog::Catalog;
+use crate::topics::catalog::{Catalog, TopicState};
+use crate::topics::positions::{Key, Positions};
 use crate::{Error, Result};
 
 /// Whether a log needs compaction.
@@ -94,6 +95,21 @@ pub(super) fn is_pass_due(catalog: &Catalog, needs: &[Need]) -> bool {
 /// The store's side of a pass.
 struct PassHost<'c> {
     catalog: &'c Catalog,
+    positions: &'c Positions,
+}
+
+impl PassHost<'_> {
+    /// Returns the first offset of `log` that a consumer with a saved position has yet to read.
+    fn lowest_position(&self, topic: &TopicState, log: &Log) -> Option<Offset> {
+        let prefix = Key::partition_prefix(&topic.name, topic.id, log.partition().partition.unsigned_abs());
+        match self.positions.with_prefix(&prefix) {
+            Ok(positions) => {
+                positions.into_values().min().map(|lowest| Offset::new(lowest.try_into().unwrap_or(i64::MAX)))
+            }
+            // While the positions are unavailable, any tombstone may be unread.
+            Err(_) => Some(Offset::ZERO),
+        }
+    }
 }
 
 impl Host for PassHost<'_> {
@@ -101,6 +117,10 @@ impl Host for PassHost<'_> {
         let topic = self.catalog.topic_of(log);
         let queue =
             topic.as_ref().and_then(|topic| topic.queues.get(&log.partition().partition.unsigned_abs()));
+
+        if let Some(topic) = &topic {
+            log.keep_tombstones_from(self.lowest_position(topic, log));
+        }
 
         let rewriting = queue.map(|queue| queue.rewriting.lock());
         round();
@@ -116,12 +136,16 @@ impl Host for PassHost<'_> {
 }
 
 /// Runs one round on each log that needs it. Returns the errors of single partitions.
-pub(super) fn run_pass(catalog: &Catalog, manager: &Manager) -> Result<Vec<(TopicPartition, Error)>> {
+pub(super) fn run_pass(
+    catalog: &Catalog,
+    positions: &Positions,
+    manager: &Manager,
+) -> Result<Vec<(TopicPartition, Error)>> {
     let _permit = Permit::new();
     // Each pass has its own cleaner, so that an idle store holds no offset map.
     let mut cleaner = Cleaner::new(manager.options().cleaner.clone()).map_err(Error::storage)?;
 
-    let pass = manager.pass_for(&PassHost { catalog }, &mut cleaner);
+    let pass = manager.pass_for(&PassHost { catalog, positions }, &mut cleaner);
     if pass.deleted > 0 {
         // A pass ends with the retention of the compacted logs.
         for topic in catalog.topics() {

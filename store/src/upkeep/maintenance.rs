@@ -361,7 +361,7 @@ impl Maintenance {
         unchecked: &mut Vec<(TopicPartition, Error)>,
         errors: &mut Vec<Error>,
     ) -> Result<Vec<(TopicPartition, Error)>> {
-        let pass = || compaction::run_pass(&self.catalog, &self.manager);
+        let pass = || compaction::run_pass(&self.catalog, &self.positions, &self.manager);
         let Some(interval) = state.interval.filter(|&interval| interval < NEVER && work == Work::All) else {
             return pass();
         };

@@ -345,3 +345,31 @@ fn a_topic_that_becomes_dirty_during_the_round_of_another_slows_down() {
         store.close().unwrap();
     });
 }
+
+#[test]
+fn a_tombstone_stays_until_every_saved_position_has_passed_it() {
+    let store = open(memory());
+    let config = TopicConfig::new().compacted(true).segment_bytes(MIB).set("delete.retention.ms", 0);
+    let users = store.topic_with("users", config).unwrap().partition(0).unwrap();
+    let has_tombstone_after_rounds = || {
+        for _ in 0..3 {
+            for _ in 0..12 {
+                users.append(Record::new(vec![1; 100_000]).key("bob")).unwrap().wait().unwrap();
+            }
+            store.run_maintenance().unwrap();
+        }
+        offsets(&users).contains(&1)
+    };
+    let holder = || store.stats().partitions[0].tombstones_kept_for.clone();
+
+    users.append(Record::new("profile").key("ann")).unwrap();
+    users.append(Record::tombstone("ann")).unwrap().wait().unwrap();
+    users.save_position("cache", 1).unwrap();
+    users.save_position("mailer", 2).unwrap();
+    assert!(has_tombstone_after_rounds());
+    assert_eq!(holder().as_deref(), Some("cache"));
+
+    users.delete_position("cache").unwrap();
+    assert!(!has_tombstone_after_rounds());
+    assert_eq!(holder().as_deref(), Some("mailer"));
+}

@@ -70,6 +70,7 @@ impl Caller {
             20..=24 => self.compact(&log),
             25 => drop(self.begin_copy(&log)),
             26 => self.swap_copy(&log),
+            27 if !self.life.kind.is_replica && below(2) == 0 => self.commit(&log),
             27 => drop(traced!(log.flush(below(2) == 0))),
             28 => drop(traced!(log.delete_old_segments())),
             29 if below(2) == 0 => drop(traced!(log.remove_unfinished_replacements())),
@@ -77,6 +78,14 @@ impl Caller {
             30 => drop(self.life.dir.as_ref().map(|dir| traced!(dir.checkpoint()))),
             31 => self.keep_or_drop_read(&log),
             _ => drop(traced!(log.take_producer_snapshot())),
+        }
+    }
+
+    /// Makes the records durable through the journal, if there is one.
+    fn commit(&self, log: &Log) {
+        match &self.life.dir {
+            Some(dir) => drop(traced!(dir.commit(&[log]).remove(0))),
+            None => drop(traced!(log.sync())),
         }
     }
 
@@ -103,6 +112,7 @@ impl Caller {
             0..=7 => append(log, &mut model),
             8..=9 => self.buffer(log),
             10 => self.flush_writer(log, &mut model),
+            11..=16 if !self.life.kind.is_replica => self.commit(log),
             11..=16 => _ = log.advance_high_watermark(log.log_end_offset()),
             17..=18 => self.truncate(log, &mut model),
             _ if below(4) > 0 => delete(log, &mut model),
@@ -144,7 +154,7 @@ impl Caller {
     fn truncate(&self, log: &Log, model: &mut Model) {
         let end = log.log_end_offset().get();
         let offset = Offset::new((end - below(12) as i64).max(0));
-        let whole = model.batch_base(offset);
+        let whole = if self.life.kind.is_replica { model.batch_base(offset) } else { offset };
         let committed = log.log_end_offset();
         let partition = log.partition();
         println!("truncating {log:?} to {offset}");

@@ -80,6 +80,10 @@ impl Model {
         self.doubtful = Some(doubtful);
     }
 
+    pub(super) fn durable(&self) -> Offset {
+        self.durable
+    }
+
     pub(super) fn note_durable(&mut self, offset: Offset) {
         self.durable = self.durable.max(self.doubtful.map_or(offset, |doubtful| doubtful.min(offset)));
     }

@@ -10,29 +10,33 @@ use kseg_io_backends::{Backend, Loss, PowerLoss};
 use kseg_log::repair::Repair;
 
 use super::model::{Record, read};
-use super::{Life, below};
+use super::{Kind, Life, below};
 
-const FOLDER: &str = "/data/t-0";
+pub(super) const FOLDER: &str = "/data/t-0";
 
 /// Checks that a flipped bit and its repair cost only that batch, compared with a recovery of the intact files.
-pub(super) fn check(disk: &PowerLoss, has_dir: bool) {
+pub(super) fn check(disk: &PowerLoss, kind: Kind) {
     let intact = Arc::new(disk.after(Loss::Nothing));
     let damaged = Arc::new(disk.after(Loss::Nothing));
     let Some(lost) = flip_a_bit(&damaged) else { return };
 
-    let path = if has_dir { "/data" } else { FOLDER };
+    repair(&damaged, kind);
+
+    let repaired = recover(&damaged, kind);
+    for (offset, record) in recover(&intact, kind).iter().filter(|(offset, _)| !lost.contains(offset)) {
+        assert_eq!(repaired.get(offset), Some(record), "record {offset} after the repair of {lost:?}");
+    }
+}
+
+pub(super) fn repair(disk: &Arc<PowerLoss>, kind: Kind) {
+    let path = if kind.has_dir { "/data" } else { FOLDER };
     loop {
-        let mut plan = Repair::new(damaged.clone()).plan(Path::new(path)).unwrap();
+        let mut plan = Repair::new(disk.clone()).plan(Path::new(path)).unwrap();
         plan.steps().iter().for_each(|step| println!("repair: {step:?}"));
         plan.apply().unwrap();
         if !plan.needs_second_pass() {
             break;
         }
-    }
-
-    let repaired = recover(&damaged, has_dir);
-    for (offset, record) in recover(&intact, has_dir).iter().filter(|(offset, _)| !lost.contains(offset)) {
-        assert_eq!(repaired.get(offset), Some(record), "record {offset} after the repair of {lost:?}");
     }
 }
 
@@ -64,6 +68,6 @@ fn flip_a_bit(disk: &PowerLoss) -> Option<Range<Offset>> {
     Some(offsets)
 }
 
-fn recover(disk: &Arc<PowerLoss>, has_dir: bool) -> BTreeMap<Offset, Record> {
-    read(&Life::open(disk, has_dir).log).unwrap()
+fn recover(disk: &Arc<PowerLoss>, kind: Kind) -> BTreeMap<Offset, Record> {
+    read(&Life::open(disk, kind).log).unwrap()
 }

@@ -121,6 +121,7 @@ impl Cluster {
         let has_failed = roles.into_iter().fold(false, |failed, role| role.join().is_err() | failed);
         assert!(!has_failed, "a role has panicked");
 
+        self.note_own_commits();
         for node in self.nodes.iter().filter(|node| !node.has_fault()) {
             checks::check_node(node, &self.committed.lock());
         }
@@ -152,6 +153,21 @@ impl Cluster {
 
         note!("{} commits up to {end}", leader.name);
         leader.log.advance_high_watermark(end);
+    }
+
+    /// Requires the durability of the records that a single node has committed by itself, as any flush does.
+    ///
+    /// Returns `false` if that node was killed. Its syncs then have no effect, and nobody sees its reads.
+    fn note_own_commits(&self) -> bool {
+        let [node] = &self.nodes[..] else { return true };
+        let history = node.history.lock();
+        let end = node.log.high_watermark();
+
+        let is_alive = !node.is_killed();
+        if is_alive {
+            self.committed.lock().extend(&history, end);
+        }
+        is_alive
     }
 
     /// Ends all transactions without a fault. Every node must then serve all committed records.

@@ -150,9 +150,10 @@ impl Inner {
         offset: Offset,
         truncate: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
+        let kept_end = if self.store.claims.is_some() { self.end_kept_below(offset) } else { Offset::ZERO };
         let manifest = self.update_claim(|claimed| {
             claimed.truncating = Some(offset);
-            claimed.end = claimed.end.min(self.base_before(offset));
+            claimed.end = claimed.end.min(kept_end);
             ALL_SEGMENTS
         });
         manifest.map_or(Ok(()), |manifest| manifest.sync_before_removal())?;

@@ -9,7 +9,7 @@ use super::event::ReadWarning;
 use super::hints;
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
-use crate::inspect::gap::{Gap, GapStatus, Marks};
+use crate::inspect::gap::{Gap, GapStatus, Marks, is_claimed_by_log};
 
 /// Checks for segments missing before the first one.
 pub(super) fn at_start(partition: &Partition, layout: &Layout) -> Option<ReadWarning> {
@@ -61,6 +61,7 @@ fn check(
         segment,
         log_start: layout.stored_start,
         referenced: is_indexed
+            || is_claimed_by_log(&*partition.backend, &partition.dir, &offsets)
             || partition.losses.iter().any(|loss| loss.overlaps(&offsets))
             || layout.orphans.range(segment.unwrap_or_default()..offsets.end).next().is_some(),
         cleaned,

@@ -92,9 +92,9 @@ impl LogManager {
                 // The configuration may have changed since the copy began.
                 future.update_config((*log.config()).clone())?;
                 future.limit_record_size(log.inner.record_size_max());
+                future.keep_markers_from(log.markers_kept_from())?;
 
                 let moved = promoted.insert(target.inner.promote(partition)?);
-                moved.keep_markers_from(log.markers_kept_from());
                 // The move has succeeded. After a failure here, the next append writes the epochs.
                 moved
                     .inner

@@ -57,12 +57,14 @@ impl Log {
                 for segment in self.inner.segments().as_slice() {
                     segment.abandon();
                 }
-                *self.inner.folder_lock.lock() = None;
+                self.inner.release_folder();
                 let fenced = self.inner.fenced();
                 self.inner.settle_failed(&fenced);
                 return Err(fenced);
             }
             let mut first = self.inner.take_closing_snapshot(writer, unsynced.as_deref_mut());
+            let offsets = self.log_start_offset()..self.log_end_offset();
+            first = first.and(self.inner.need_snapshot_at(writer, self.inner.replay_start(&offsets)));
             first = first.and(self.inner.settle_swap());
             first = first.and(self.inner.write_new_epochs());
             first = first.and(self.save_settings());
@@ -102,7 +104,7 @@ impl Log {
                     self.inner.settle_failed(error);
                 }
             }
-            *self.inner.folder_lock.lock() = None;
+            self.inner.release_folder();
             first
         });
         if matches!(closed, Err(Error::Offline { .. })) {
@@ -129,6 +131,12 @@ impl Drop for Inner {
 }
 
 impl Inner {
+    /// Lets another writer open the folder.
+    fn release_folder(&self) {
+        self.release_checkpoint();
+        *self.folder_lock.lock() = None;
+    }
+
     /// See [`Log::abandon`].
     pub(crate) fn abandon(&self) {
         let sealed = self.sealed.lock();
@@ -143,7 +151,7 @@ impl Inner {
         }
         self.buffering.close();
         self.settle_failed(&"the log was abandoned");
-        *self.folder_lock.lock() = None;
+        self.release_folder();
         drop((writer, sealed));
         self.waiters.wake_all();
     }

@@ -135,6 +135,7 @@ impl Inner {
         self.check_files_from(begun.durable)?;
 
         hooks::after_flush(self, reached, &begun);
+        self.checkpoint_flushed(reached, &begun);
         if self.mode == Mode::Unreplicated {
             // This precedes the durable offset, so that an acknowledged record is readable.
             self.commit_flushed(writer, reached, &begun);

@@ -69,6 +69,7 @@ use crate::kafka::partition::group_commit::GroupCommit;
 use crate::kafka::partition::lease::Lease;
 use crate::kafka::partition::marks::{LogPosition, Mark, Marks};
 use crate::kafka::partition::observer::Observer;
+use crate::kafka::partition::own_state::OpenCheckpoint;
 use crate::kafka::partition::producer_tracking::{EXPIRATION_CHECK_MS, EXPIRATION_MS, no_producers};
 use crate::kafka::partition::replay_warnings::ReplayWarnings;
 use crate::kafka::partition::segment_list::Segments;
@@ -84,7 +85,7 @@ use crate::runtime::removals::Removals;
 use crate::runtime::scheduler::{DiskScheduler, Scheduler, SharedScheduler};
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 
-pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE, OpenCheckpoint};
+pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE};
 pub(crate) use self::gaps::check_end_of_rolling_log;
 use self::identity::identify;
 use self::replacements::SegmentFile;
@@ -434,6 +435,12 @@ impl Inner {
         let LockedFolder { partition, start_file, checkpoint, record_size_max, epochs, claim, lock } = folder;
         let zero =
             Mark { offset: Offset::ZERO, place: Some(LogPosition { segment: Offset::ZERO, position: 0 }) };
+        // A data directory continues the evidence of a standalone log, but does not start it.
+        let keeps_evidence = mode.protect_durable
+            && checkpoint.is_some_and(|stored| match shared.as_deref() {
+                Some(dir) => stored.complete_from.is_some() && !hooks::has_manifest(dir),
+                None => true,
+            });
         // A removal uses the lease too, so it must not run inside a call of the lease.
         let lease = Lease::new(removals.plain_backend(), dir);
         Arc::new(Inner {
@@ -511,6 +518,8 @@ impl Inner {
             decompressed_limit: options.decompressed_bytes_max.unwrap_or(usize::MAX).min(i32::MAX as usize),
             has_reserve: mode.surveyor.is_some(),
             shared,
+            keeps_evidence,
+            needs: Mutex::default(),
             checkpoint: checkpoint.map(OpenCheckpoint::new).map(Mutex::new),
             folder_lock: Mutex::new(Some(FolderLock { _lease: lease, _claim: claim, _lock: lock })),
         })
@@ -545,6 +554,8 @@ impl Inner {
                 has_no_producers: false,
                 lacks_snapshot: false,
                 kept_snapshots: BTreeSet::new(),
+                checkpoint,
+                complete_from: None,
             };
             let loaded =
                 loading.finish_swaps().and_then(|files| loading.load(writer, deferred, kind, &files));
@@ -552,7 +563,7 @@ impl Inner {
                 let Some(checkpoint) = checkpoint else { return Ok(()) };
                 self.marks.write().set_high_watermark(checkpoint.high_watermark);
                 self.high_watermark_moved(writer);
-                self.checkpoint_opened()
+                self.checkpoint_opened(loading.complete_from)
             });
             let doubts = std::mem::take(&mut loading.doubts);
             (report.doubts, report.more_doubts) = doubts.into_parts();
@@ -624,6 +635,10 @@ struct Loading<'l> {
     lacks_snapshot: bool,
     /// The snapshots at the bases of segments that recovery has yet to reach, in a compacted log.
     kept_snapshots: BTreeSet<Offset>,
+    /// The log's own checkpoint, as the last writer has left it.
+    checkpoint: Option<Checkpoint>,
+    /// The offset from which each recovered segment reaches the next one, if the log keeps evidence.
+    complete_from: Option<Offset>,
 }
 
 impl Loading<'_> {
@@ -647,6 +662,8 @@ impl Loading<'_> {
         self.log.marks.write().log_start = start;
 
         // This brings the copies in memory up to date.
+        self.checkpoint = Checkpoint::read(&*self.log.backend, &self.log.dir)?;
+        self.log.checkpoint_before_truncation(start)?;
         self.log.checkpoint_truncated()?;
         self.log.lower_start_file()?;
         Ok(files)
@@ -665,7 +682,8 @@ impl Loading<'_> {
         files: &[SegmentFile],
     ) -> Result<()> {
         let had_epochs = !self.log.epochs.read().is_empty();
-        self.check_files_of_unreplicated(files)?;
+        self.check_listed_segments(files)?;
+        self.check_needed_snapshot(files)?;
         self.open_segments(files)?;
         if kind != DirKind::Deleted {
             self.set_aside_after_hole()?;
@@ -673,7 +691,7 @@ impl Loading<'_> {
             self.verify_log_tail()?;
         }
         let known_end = self.split_and_recover(writer, deferred, kind)?;
-        self.check_offsets_of_unreplicated(known_end)?;
+        self.check_recovered_segments(known_end)?;
 
         self.ensure_active_segment()?;
         let log = self.log;
@@ -726,6 +744,7 @@ impl Loading<'_> {
         }
 
         self.load_producers(writer, log_start, log_end)?;
+        log.need_snapshot_at(writer, log.replay_start(&(log_start..log_end)))?;
         log.last_flush_ms.store(log.clock.now_ms(), Ordering::Relaxed);
         log.high_watermark_moved(writer);
         Ok(())

@@ -524,7 +524,7 @@ impl Inner {
     }
 
     /// Returns the offset from which a replay for `log` must start without a snapshot: the base of its first segment.
-    fn replay_start(&self, log: &Range<Offset>) -> Offset {
+    pub(super) fn replay_start(&self, log: &Range<Offset>) -> Offset {
         let segments = self.segments();
         let index = segments.floor_index(log.start.min(log.end)).unwrap_or(0);
         segments.as_slice().get(index).map_or(log.start, |segment| segment.base_offset())

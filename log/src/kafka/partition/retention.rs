@@ -257,11 +257,9 @@ impl Inner {
                 self.sync_snapshot(start)?;
             }
             self.increment_log_start(writer, deferred, start)?;
+            self.need_snapshot_at(writer, start)?;
         }
-        if self.is_alone() {
-            // The next open must distinguish these segments from lost ones.
-            self.checkpoint_log_start()?;
-        }
+        self.checkpoint_before_deletion()?;
         hooks::before_deleting_segments(self)?;
         self.removing_oldest(|| self.remove_from_start(writer, deferred, gone.clone()))?;
 

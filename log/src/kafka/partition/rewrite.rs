@@ -28,6 +28,8 @@ pub(crate) struct Rewrites {
     replaced_end: Option<Offset>,
     /// See [`Log::keep_markers_from`].
     pub(super) markers_kept_from: Option<Offset>,
+    /// See [`Log::keep_tombstones_from`].
+    pub(super) tombstones_kept_from: Option<Offset>,
 }
 
 #[derive(Debug)]

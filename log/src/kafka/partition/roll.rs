@@ -91,7 +91,7 @@ impl Inner {
     ) -> Result<Offset> {
         let log_end = self.marks().log_end.offset;
         let base = expected.map_or(log_end, |e| e.max(log_end));
-        if self.mode == Mode::Unreplicated && base > log_end && !self.config().cleanup_policy.compact {
+        if self.mode == Mode::Unreplicated && base > log_end {
             let what = format!(
                 "{}: a segment at offset {base} would leave a gap after offset {log_end}",
                 self.dir.display()

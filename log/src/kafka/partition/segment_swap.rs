@@ -190,17 +190,28 @@ impl Log {
             .collect()
     }
 
-    /// Makes compaction keep the transaction markers and tombstones from `offset` on, however old they are. `None` lifts that.
-    ///
-    /// The first batch of each leader epoch keeps its header too.
-    ///
-    /// Every replica passes the lowest offset up to which any replica has committed records on disk, because each can become the
-    /// leader. Otherwise, a follower that was away misses a marker, a tombstone or the start of an epoch. It then serves aborted,
-    /// deleted or diverged records.
-    ///
-    /// The offset is not stored. After a restart, open the logs and set it before you start the cleaner.
-    pub fn keep_markers_from(&self, offset: Option<Offset>) {
-        self.inner.rewrites.lock().markers_kept_from = offset;
+    /// Makes compaction keep the tombstones from `offset` on, however old they are, until the log is closed. `None` lifts that.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    pub fn keep_tombstones_from(&self, offset: Option<Offset>) {
+        self.inner.rewrites.lock().tombstones_kept_from = offset;
+    }
+
+    /// Returns the offset of [`keep_tombstones_from`](Self::keep_tombstones_from).
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    pub fn tombstones_kept_from(&self) -> Option<Offset> {
+        self.inner.rewrites.lock().tombstones_kept_from
+    }
+
+    /// Returns the leader epochs, oldest first.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    pub fn leader_epochs(&self) -> Vec<kseg_format::EpochEntry> {
+        self.inner.epochs.read().entries().to_vec()
+    }
+
+    /// Returns whether compaction must leave no gaps between batches, so that a damaged base offset has no place to move to.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    pub fn forbids_gaps(&self) -> bool {
+        self.inner.knows_contents()
     }
 
     /// Returns the offset of [`keep_markers_from`](Self::keep_markers_from).

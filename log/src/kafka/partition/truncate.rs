@@ -201,6 +201,18 @@ impl Inner {
         self.finish_or_fence(hooks::around_truncation(self, offset, truncate)).map(Truncation::Done)
     }
 
+    /// Returns an offset that the files still reach during and after a truncation to `offset`.
+    ///
+    /// That is `offset` itself, unless a gap precedes it. Any doubt selects the base offset of its segment.
+    pub(crate) fn end_kept_below(&self, offset: Offset) -> Offset {
+        let segments = self.segments();
+        let previous = offset.checked_add(-1).and_then(|last| segments.batch_at(last).ok()?);
+        if previous.is_some_and(|(_, batch)| batch.header.next_offset() == offset) {
+            return offset;
+        }
+        segments.floor_index(offset).map_or(Offset::ZERO, |index| segments.as_slice()[index].base_offset())
+    }
+
     /// Returns the base offset of the batch that contains `offset`, or else `offset`.
     fn batch_base(&self, offset: Offset) -> Result<Offset> {
         let found = self.segments().batch_at(offset).map_err(|error| self.wrap(error))?;
@@ -265,15 +277,12 @@ impl Inner {
         deferred: &mut Deferred,
         offset: Offset,
     ) -> Result<()> {
-        let segments = self.segments();
         let end = self.batch_base(offset)?;
-
-        // After a crash, the log can end before a gap that compaction has left.
-        let kept = segments.floor_index(end).map(|index| segments.as_slice()[index].base_offset());
-        self.checkpoint_before_truncation(kept.unwrap_or(end))?;
+        self.checkpoint_before_truncation(self.end_kept_below(end))?;
         self.remove_from(writer, deferred, end)?;
 
         if self.active()?.next_offset().map_err(|e| self.wrap(e))? < end {
+            self.checkpoint_before_gap(end)?;
             self.roll(writer, deferred, None)?;
         }
         Ok(())
@@ -417,6 +426,8 @@ impl Inner {
         let segments = self.segments();
         let all = segments.as_slice().to_vec();
         self.withdraw_offsets_above(writer, deferred, offset, &[])?;
+        self.checkpoint_before_gap(offset)?;
+        self.set_needed_snapshot(None)?;
         self.begin_restart(&all, offset)?;
         self.forget_unsynced_rolls(..)?;
         self.abort_check.note_truncation(Offset::ZERO);

@@ -143,7 +143,7 @@ fn a_move_keeps_the_offset_of_kept_markers_and_the_epochs() {
     )
     .unwrap();
     log.assign_epoch(LeaderEpoch::new(3), at(1)).unwrap();
-    log.keep_markers_from(Some(Offset::ZERO));
+    log.keep_markers_from(Some(Offset::ZERO)).unwrap();
 
     assert_eq!(manager.move_step(&partition(), Path::new("/b"), 1 << 20).unwrap(), 0);
 

@@ -65,14 +65,26 @@ fn check_batches(node: &Node, history: &History) -> Present {
     while let Some(region) = log.read(next, 1 << 20, Isolation::LogEnd, true).unwrap().region {
         let batches = Stored::decode(&region.to_bytes().unwrap());
         let Some(last) = batches.last() else { break };
-        next = last.header.next_offset();
+        let mut end = std::mem::replace(&mut next, last.header.next_offset());
 
         for batch in batches {
             let index = history.index_of(batch.base());
+            let (header, is_gapless) = (&batch.header, !node.setup.is_replicated);
+            require!(
+                !is_gapless || batch.base() <= end,
+                Batches,
+                "{name} has a gap from {end} to {header:?}"
+            );
+            end = header.next_offset();
+
+            // A single node covers the offsets that compaction has removed, with empty batches or with longer ones.
+            let may_cover = is_gapless && header.producer_id().is_none();
+            if may_cover && batch.records.is_empty() {
+                continue;
+            }
             let is_original = history.entries.get(index).is_some_and(|entry| {
-                let header = &batch.header;
-                (batch.base(), header.last_offset(), header.leader_epoch())
-                    == (entry.base, entry.last, Some(entry.epoch))
+                (batch.base(), header.leader_epoch()) == (entry.base, Some(entry.epoch))
+                    && (header.last_offset() == entry.last || may_cover && header.last_offset() > entry.last)
                     && header.producer_id() == entry.producer_id()
                     && batch.marker.is_none_or(|kind| kind == entry.kind)
                     && batch.records.iter().all(|record| entry.records.contains(record))

@@ -29,7 +29,8 @@ fn compact(cluster: &Cluster, node: &Node) {
         let history = node.history.lock();
         cluster.committed.lock().end_in(&history).min(node.durable_end())
     };
-    node.log.keep_markers_from(cluster.nodes.iter().map(|node| safe_end(node)).min());
+    let kept_from = cluster.nodes.iter().map(|node| safe_end(node)).min();
+    node.expect("keep markers", node.log.keep_markers_from(kept_from));
 
     let mut options = CleanerOptions::default();
     options.parallel = false;

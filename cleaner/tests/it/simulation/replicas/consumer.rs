@@ -20,6 +20,9 @@ pub(super) fn step(cluster: &Cluster, node: &Node) {
     let from = Offset::new(start + below((end - start).max(1) as u64) as i64);
 
     let read = if below(2) == 0 { fetch(&node.log, from) } else { records(&node.log, from) };
+    if !cluster.note_own_commits() {
+        return;
+    }
     match read {
         Ok(read) => check(node, &read, &cluster.committed.lock()),
         // Retention or a restart of the follower has overtaken the read.

@@ -151,7 +151,6 @@ impl Machine {
         self.fit_history(&log);
 
         log.verify_transactions(false);
-        log.keep_markers_from(Some(Offset::ZERO));
         let manager = Manager::new(ManagerOptions::default(), backend, Arc::new(SystemClock)).unwrap();
         dir.set_compaction(Some(manager.clone()));
 
@@ -333,6 +332,10 @@ impl Node {
         } else {
             Offset::ZERO
         }
+    }
+
+    pub(super) fn is_killed(&self) -> bool {
+        self.process.is_killed()
     }
 
     pub(super) fn is_down(&self) -> bool {

@@ -61,7 +61,7 @@ impl Inner {
             }
             return Err(self.unexpected_offset(first, seen.last_offset, log_end));
         }
-        if self.mode == Mode::Unreplicated && !self.config().cleanup_policy.compact {
+        if self.mode == Mode::Unreplicated {
             self.check_consecutive(log_end, batches)?;
         }
         Ok(())

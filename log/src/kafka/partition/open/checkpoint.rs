@@ -1,51 +1,59 @@
-//! The checkpoint file of a log that is opened without a data directory.
+//! `kseg-state`: the offsets of a log that is opened without a data directory.
 //!
-//! Kafka stores these offsets per data directory. A standalone log stores them in `kseg-state` in its own folder, which a broker
-//! ignores. The file is replaced atomically, or overwritten within its only sector if the disk is full. `docs/on-disk-format.md` describes its format.
+//! Kafka stores these offsets per data directory. A standalone log stores them in a [`SlotFile`] in its own folder, which a broker
+//! ignores. `docs/on-disk-format.md` describes the format, and [`own_state`](crate::kafka::partition::own_state) writes it.
 //!
-//! The file lets such a log recover safely by default without scanning every segment.
+//! Without replicas, the file is also the evidence of what the log holds. Compaction leaves no gaps there, so two offsets name the
+//! segments that must exist: they cover everything from `complete_from` or the log start, up to the recovery point.
+//!
+//! Kafka does not update the file. Its visit voids that claim, and shows in one of these ways:
+//!
+//! | Kafka has | Sign |
+//! |---|---|
+//! | The folder in its data directory | `meta.properties` in the parent |
+//! | Appended or rolled | A closed log has grown |
+//! | Deleted the oldest segments | The first leader epoch starts later |
+//! | Compacted | A segment has a gap between two batches |
 
+use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 
 use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{CleanShutdown, Offset, TopicPartition};
-use kseg_io_backends::{Backend, Op, OpenHow, Verdict};
-use kseg_segment::{FileKind, Suffix};
+use kseg_format::{CleanShutdown, MetaProperties, Offset, TopicPartition};
+use kseg_io_backends::{Backend, OpenHow, SlotFile, Slots};
+use kseg_segment::{BatchReader, FileKind, Suffix, file_name};
 
 use super::{LoadReport, OpenOptions, parse_own_name};
 use crate::error::{Error, Result};
-use crate::kafka::partition::Inner;
-use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::own_files;
 
 pub(crate) const FILE_NAME: &str = own_files::STATE;
-const MAX_FILE_BYTES: u64 = 4096;
 
 /// The contents of the checkpoint file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Checkpoint {
     pub(crate) log_start: Offset,
-    recovery_point: Offset,
-    pub(super) high_watermark: Offset,
+    /// The durable end. It may lag, but never passes a record that is not durable.
+    pub(crate) recovery_point: Offset,
+    pub(crate) high_watermark: Offset,
+    /// The offset from which each segment reaches the next one. `None` unless the last writer protected its durable records.
+    pub(crate) complete_from: Option<Offset>,
     /// The base offset and size of the last segment at a clean close. They reveal later writes by other programs.
-    closed_at: Option<(Offset, u64)>,
+    pub(crate) closed_at: Option<(Offset, u64)>,
 }
 
-/// The checkpoint of an open log.
-#[derive(Debug)]
-pub(crate) struct OpenCheckpoint {
-    /// The last value written.
-    stored: Checkpoint,
-    /// The offset to which the log is being truncated. The marks are still higher, and a background task may store them.
-    ceiling: Option<Offset>,
-}
-
-impl OpenCheckpoint {
-    pub(super) fn new(stored: Checkpoint) -> Self {
-        OpenCheckpoint { stored, ceiling: None }
+/// The base offsets and sizes of a folder's files of one kind, in order.
+fn files_of(backend: &dyn Backend, dir: &Path, kind: FileKind) -> Result<Vec<(Offset, u64)>> {
+    let mut files = Vec::new();
+    for entry in &backend.names().list(dir)? {
+        let name = parse_own_name(backend, dir, entry)?;
+        let name = name.filter(|name| (name.kind, name.suffix) == (kind, Suffix::None));
+        files.extend(name.map(|name| (name.offset, entry.len)));
     }
+
+    crate::order::sort(&mut files);
+    Ok(files)
 }
 
 impl Checkpoint {
@@ -53,6 +61,7 @@ impl Checkpoint {
         log_start: Offset::ZERO,
         recovery_point: Offset::ZERO,
         high_watermark: Offset::ZERO,
+        complete_from: None,
         closed_at: None,
     };
 
@@ -70,77 +79,95 @@ impl Checkpoint {
         self.closed_at == Some((base, size))
     }
 
-    /// Returns the file's contents for a log that was truncated to `end`.
-    pub(crate) fn truncated_to(&self, end: Offset) -> String {
+    /// Returns the file's contents for a log that another call than its open has changed, and that now ends at `end`.
+    pub(crate) fn changed_to(&self, end: Offset) -> Vec<u8> {
         let [log_start, recovery_point, high_watermark] =
             [self.log_start, self.recovery_point, self.high_watermark].map(|offset| offset.min(end));
-        Checkpoint { log_start, recovery_point, high_watermark, closed_at: None }.print()
+        let changed = Checkpoint { log_start, recovery_point, high_watermark, ..Checkpoint::EMPTY };
+        SlotFile::encode(changed.print().as_bytes())
     }
 
     pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<Checkpoint>> {
         let path = dir.join(FILE_NAME);
-        let Some(bytes) = backend.names().read(&path, MAX_FILE_BYTES)? else { return Ok(None) };
-        let cause =
-            "the file is damaged or from a newer version; remove it to open the log from its first segment";
-        Checkpoint::parse(&bytes).map(Some).ok_or_else(|| Error::Metadata { path, cause: cause.to_owned() })
+        let text = match SlotFile::read(backend.names(), &path)? {
+            Slots::Missing => return Ok(None),
+            Slots::Record(text) => text,
+            // Up to format version 4, the file was the text alone.
+            Slots::Other(bytes) => bytes.split(|&byte| byte == 0).next().unwrap_or_default().to_vec(),
+        };
+
+        let cause = "the file is damaged or from a newer version; run `kseg repair` on its folder";
+        Checkpoint::parse(&text).map(Some).ok_or_else(|| Error::Metadata { path, cause: cause.to_owned() })
     }
 
-    /// Stores the checkpoint atomically and durably. That needs no space if the file exists.
-    fn write(&self, backend: &dyn Backend, dir: &Path) -> Result<()> {
-        let (names, path, text) = (backend.names(), dir.join(FILE_NAME), self.print().into_bytes());
-        let full = match names.replace(&path, &text) {
-            Err(error) if error.verdict() == Verdict::NoSpace => error,
-            replaced => return Ok(replaced?),
-        };
-        let Some(old) = names.read(&path, MAX_FILE_BYTES)? else { return Err(full.into()) };
-
-        // The write of a sector is atomic, but not together with a new length. Zeros fill the difference meanwhile.
-        let file = backend.open(&path, OpenHow::Write)?;
-        let resize = |len: usize| {
-            file.submit(Op::SetLen { len: len as u64 }).wait().result?;
-            file.submit(Op::Flush { metadata: true }).wait().result.map(drop)
-        };
-        let mut padded = text.clone();
-        padded.resize(text.len().max(old.len()), 0);
-        debug_assert!(text.len() <= 512, "the checkpoint fits in a sector");
-
-        if padded.len() > old.len() {
-            resize(padded.len())?;
+    /// Works like [`read`](Self::read), but drops the claim about the segments if Kafka may have changed them.
+    pub(crate) fn read_current(backend: &dyn Backend, dir: &Path) -> Result<Option<Checkpoint>> {
+        let Some(mut stored) = Checkpoint::read(backend, dir)? else { return Ok(None) };
+        if stored.complete_from.is_some() {
+            let last_segment = files_of(backend, dir, FileKind::Log)?.pop();
+            stored.drop_outdated_claim(backend, dir, last_segment)?;
         }
-        if let Err(error) = names.write(&path, &padded, true) {
-            // Earlier releases do not accept the zeros.
-            if error.verdict() == Verdict::NoSpace {
-                resize(old.len())?;
+        Ok(Some(stored))
+    }
+
+    fn drop_outdated_claim(
+        &mut self,
+        backend: &dyn Backend,
+        dir: &Path,
+        last_segment: Option<(Offset, u64)>,
+    ) -> Result<()> {
+        let has_grown = self.closed_at.is_some() && last_segment > self.closed_at;
+        if has_grown || backend.names().stat(&dir.with_file_name(MetaProperties::FILE_NAME))?.is_some() {
+            self.complete_from = None;
+        }
+        Ok(())
+    }
+
+    /// Returns the first offset that the segments must have, if that is known.
+    pub(crate) fn claimed_start(&self) -> Option<Offset> {
+        self.complete_from.map(|offset| offset.max(self.log_start))
+    }
+
+    /// Returns whether `gap`, which ends at a segment of the log in `dir`, is a loss. This can read all segments.
+    pub(crate) fn claims(&self, backend: &dyn Backend, dir: &Path, gap: &Range<Offset>) -> Result<bool> {
+        if self.claimed_start().is_none_or(|start| gap.end <= start) {
+            return Ok(false);
+        }
+
+        let segments = files_of(backend, dir, FileKind::Log)?;
+        if segments.first().is_none_or(|&(first, _)| first >= gap.end) {
+            return Ok(true);
+        }
+        for (base, _) in segments {
+            if has_inner_gap(backend, dir, base)? {
+                return Ok(false);
             }
-            return Err(error.into());
         }
-        if text.len() < padded.len() {
-            resize(text.len())?;
-        }
-
-        // An earlier replacement may have failed after its rename.
-        Ok(names.sync_dir(dir)?)
+        Ok(true)
     }
 
     fn parse(bytes: &[u8]) -> Option<Checkpoint> {
-        let text = str::from_utf8(bytes).ok()?.trim_end_matches('\0');
+        let text = str::from_utf8(bytes).ok()?;
         let number = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)?.parse::<u64>().ok());
         let offset = |key| i64::try_from(number(key)?).ok().map(Offset::new);
         let checkpoint = Checkpoint {
             log_start: offset("log-start ")?,
             recovery_point: offset("recovery-point ")?,
             high_watermark: offset("high-watermark ")?,
+            complete_from: offset("complete-from "),
             closed_at: offset("closed-segment ").zip(number("closed-size ")),
         };
         // This checks the version and the checksum.
         (checkpoint.print() == text).then_some(checkpoint)
     }
 
-    fn print(&self) -> String {
-        let Checkpoint { log_start, recovery_point, high_watermark, closed_at } = self;
+    pub(crate) fn print(&self) -> String {
+        let Checkpoint { log_start, recovery_point, high_watermark, complete_from, closed_at } = self;
+        let complete = complete_from.map(|offset| format!("complete-from {offset}\n"));
         let closed = closed_at.map(|(base, size)| format!("closed-segment {base}\nclosed-size {size}\n"));
         let text = format!(
-            "version 1\nlog-start {log_start}\nrecovery-point {recovery_point}\nhigh-watermark {high_watermark}\n{}",
+            "version 1\nlog-start {log_start}\nrecovery-point {recovery_point}\nhigh-watermark {high_watermark}\n{}{}",
+            complete.unwrap_or_default(),
             closed.unwrap_or_default()
         );
         format!("{text}crc {:08x}\n", crc32c::crc32c(text.as_bytes()))
@@ -154,28 +181,21 @@ impl Checkpoint {
     ) -> Result<Checkpoint> {
         let names = options.backend.names();
         let stored = Checkpoint::read(&*options.backend, dir)?;
-        let entries = names.list(dir)?;
-        let mut files = Vec::new();
-        for entry in &entries {
-            if let Some(name) = parse_own_name(&*options.backend, dir, entry)? {
-                files.push((name, entry.len));
-            }
-        }
+        let last_segment = files_of(&*options.backend, dir, FileKind::Log)?.pop();
 
-        let last = |kind| {
-            let live = files.iter().filter(|(name, _)| (name.kind, name.suffix) == (kind, Suffix::None));
-            live.map(|(name, len)| (name.offset, *len)).max()
-        };
-        let last_segment = last(FileKind::Log);
         let checkpoint = match (stored, last_segment) {
-            (Some(stored), _) => stored,
+            (Some(mut stored), _) => {
+                stored.drop_outdated_claim(&*options.backend, dir, last_segment)?;
+                stored
+            }
             (None, None) => Checkpoint::EMPTY,
             (None, Some((base, _))) => {
                 let from_parent = |name| -> Result<Option<Offset>> {
                     Ok(OffsetCheckpoint::new(dir.with_file_name(name)).read(names)?.remove(partition))
                 };
                 // A snapshot inside the last segment was written by a close or a recovery, which covered the others.
-                let covered = last(FileKind::Snapshot).filter(|&(offset, _)| offset > base).map(|_| base);
+                let last_snapshot = files_of(&*options.backend, dir, FileKind::Snapshot)?.pop();
+                let covered = last_snapshot.filter(|&(offset, _)| offset > base).map(|_| base);
                 Checkpoint {
                     log_start: from_parent(LOG_STARTS)?.unwrap_or(Offset::ZERO),
                     recovery_point: from_parent(RECOVERY_POINTS)?.or(covered).unwrap_or(Offset::ZERO),
@@ -193,7 +213,7 @@ impl Checkpoint {
 
     /// Merges the checkpoint of a formerly standalone log, if there is one, into the `options` from a data directory.
     pub(super) fn adopt(dir: &Path, options: &mut OpenOptions) -> Result<Option<Checkpoint>> {
-        Ok(Checkpoint::read(&*options.backend, dir)?.inspect(|stored| {
+        Ok(Checkpoint::read_current(&*options.backend, dir)?.inspect(|stored| {
             options.log_start_offset = options.log_start_offset.max(stored.log_start);
             if !options.clean {
                 // The directory's recovery point does not reflect what happened while the log was open on its own.
@@ -201,6 +221,24 @@ impl Checkpoint {
             }
         }))
     }
+}
+
+/// Returns whether the intact batches of the segment at `base` skip offsets. A damaged base offset also makes them overlap.
+fn has_inner_gap(backend: &dyn Backend, dir: &Path, base: Offset) -> Result<bool> {
+    let file = backend.open(&dir.join(file_name(base, FileKind::Log, Suffix::None)), OpenHow::Read)?;
+    let mut batches = BatchReader::new(&*file, 0, file.len()?);
+    let mut end = base;
+    let mut has_gap = false;
+
+    while let Ok(Some((_, batch))) = batches.next() {
+        let start = batch.header().base_offset().unwrap_or(end);
+        if start < end {
+            return Ok(false);
+        }
+        has_gap |= start > end;
+        end = batch.header().next_offset();
+    }
+    Ok(has_gap)
 }
 
 /// Removes the parent's clean-shutdown marker, which stops being true once a standalone log writes below it.
@@ -215,97 +253,6 @@ pub(super) fn remove_parent_marker(backend: &dyn Backend, dir: &Path, report: &m
     Ok(())
 }
 
-impl Inner {
-    /// Applies `change` and writes the checkpoint if it differs or `always` is set. Does nothing without a checkpoint file.
-    fn update_checkpoint(&self, always: bool, change: impl FnOnce(&mut Checkpoint)) -> Result<()> {
-        let Some(checkpoint) = &self.checkpoint else { return Ok(()) };
-        let mut checkpoint = checkpoint.lock();
-        let OpenCheckpoint { stored, ceiling } = &mut *checkpoint;
-
-        let mut next = *stored;
-        change(&mut next);
-        if let Some(ceiling) = *ceiling {
-            next.recovery_point = next.recovery_point.min(ceiling);
-            next.high_watermark = next.high_watermark.min(ceiling);
-        }
-
-        if always || *stored != next {
-            next.write(&*self.backend, &self.dir)?;
-            *stored = next;
-        }
-        Ok(())
-    }
-
-    /// Stores the current offsets. If this fails, the old checkpoint only causes more recovery.
-    fn checkpoint_progress(&self, closed_at: Option<(Offset, u64)>) -> Result<()> {
-        let written = self.update_checkpoint(true, |stored| {
-            let marks = self.marks();
-            let log_start = stored.log_start.max(marks.log_start);
-            let high_watermark = marks.high_watermark.offset;
-            *stored = Checkpoint { log_start, recovery_point: marks.durable, high_watermark, closed_at };
-        });
-        self.tolerate_full_disk(written)
-    }
-
-    /// Turns a full disk into a background error. The caller must still be able to open the log and free space.
-    fn tolerate_full_disk(&self, written: Result<()>) -> Result<()> {
-        if matches!(&written, Err(Error::Io(error)) if error.verdict() == Verdict::NoSpace) {
-            self.background_errors.note("checkpoint", written);
-            return Ok(());
-        }
-        written
-    }
-
-    pub(super) fn checkpoint_opened(&self) -> Result<()> {
-        self.checkpoint_progress(None)
-    }
-
-    pub(crate) fn checkpoint_closed(&self) -> Result<()> {
-        self.checkpoint_progress(self.segments().active().map(|last| (last.base_offset(), last.size())))
-    }
-
-    /// Schedules a checkpoint after the flush of a roll, so that recovery can skip the sealed segment.
-    pub(crate) fn checkpoint_rolled(self: &Arc<Self>, deferred: &mut Deferred) {
-        if self.checkpoint.is_some() {
-            self.defer_file_task(deferred, "checkpoint", 0, |log| log.checkpoint_progress(None));
-        }
-    }
-
-    /// Stores the log start offset, unless a full disk refuses that.
-    pub(crate) fn checkpoint_log_start(&self) -> Result<()> {
-        self.tolerate_full_disk(self.store_log_start())
-    }
-
-    /// Stores the log start offset.
-    pub(crate) fn store_log_start(&self) -> Result<()> {
-        self.update_checkpoint(false, |stored| stored.log_start = self.marks().log_start)
-    }
-
-    /// Lowers the stored recovery point and high watermark to `end`, to which the log is about to be truncated.
-    ///
-    /// No checkpoint exceeds `end` until [`checkpoint_truncated`](Self::checkpoint_truncated). The caller holds the writer lock.
-    pub(crate) fn checkpoint_before_truncation(&self, end: Offset) -> Result<()> {
-        if let Some(checkpoint) = &self.checkpoint {
-            let ceiling = &mut checkpoint.lock().ceiling;
-            *ceiling = Some(ceiling.map_or(end, |earlier| earlier.min(end)));
-        }
-        self.update_checkpoint(false, |_| ())
-    }
-
-    /// Lowers the stored offsets. This must succeed before the next append reuses them.
-    pub(crate) fn checkpoint_truncated(&self) -> Result<()> {
-        if let Some(checkpoint) = &self.checkpoint {
-            checkpoint.lock().ceiling = None;
-        }
-        self.update_checkpoint(false, |stored| {
-            let marks = self.marks();
-            stored.log_start = stored.log_start.min(marks.log_start);
-            stored.recovery_point = stored.recovery_point.min(marks.durable);
-            stored.high_watermark = stored.high_watermark.min(marks.high_watermark.offset);
-        })
-    }
-}
-
 #[cfg(all(test, not(loom)))]
 mod tests {
     use super::*;
@@ -314,6 +261,7 @@ mod tests {
     fn every_damaged_byte_is_detected() {
         let checkpoint = Checkpoint {
             log_start: Offset::new(5),
+            complete_from: Some(Offset::new(2)),
             closed_at: Some((Offset::new(3), 70)),
             ..Checkpoint::EMPTY
         };

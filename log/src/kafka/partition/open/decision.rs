@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use kseg_format::Offset;
 
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::{OnGap, Pattern, RecoveryMode, Remains};
 use crate::kafka::dir_shared::rules::DirRules;
 
@@ -116,11 +117,12 @@ pub(super) fn judge_damage(
         return Ok(Decision::Truncate(TruncateReason::Unprotected));
     }
 
-    // This precedes the recovery point, because a copy of a log that was being written can be older than its checkpoint.
-    if facts.is_unwritten_end()? {
+    // A copy of a running store can be older than its checkpoint. Its manifest reports the records that it lacks.
+    let was_durable = facts.offset < facts.recovery_point;
+    if (!was_durable || mode.role == Mode::Store) && facts.is_unwritten_end()? {
         return Ok(Decision::Truncate(TruncateReason::UnwrittenTail));
     }
-    if facts.offset < facts.recovery_point {
+    if was_durable {
         return Ok(Decision::Refuse(RefuseReason::BelowRecoveryPoint));
     }
 

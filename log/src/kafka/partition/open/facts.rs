@@ -109,20 +109,22 @@ impl Loading<'_> {
     /// Returns whether the gap from `offset` to the last batch of the log is damage that a repair must remove.
     pub(super) fn is_gap_damage(&mut self, offset: Offset, last_batch: Range<Offset>) -> bool {
         let log = self.log;
+        let is_claimed =
+            log.keeps_evidence && self.checkpoint.is_some_and(|stored| stored.complete_from.is_some());
         let facts = GapFacts {
             last_batch,
             log_start: self.log_start,
             recovery_point: self.recovery_point,
-            is_compacted: log.config().cleanup_policy.compact,
+            is_compacted: log.config().cleanup_policy.compact && !is_claimed,
         };
 
-        let rules = if log.is_alone() { DirRules::EMBEDDED } else { log.dir_rules() };
+        let rules = if log.keeps_evidence { DirRules::EMBEDDED } else { log.dir_rules() };
         let Some(reason) = judge_gap(self.mode, rules, &facts) else { return false };
 
-        // `Log::open_replica` may have accepted the gap, unless the checkpoint shows that the batch used to end without it.
+        // A replica may have accepted the gap, unless the checkpoint shows that the batch used to end without it.
         let gap = offset..facts.last_batch.start;
         let end_without_gap = facts.last_batch.end.get() - (gap.end.get() - gap.start.get());
-        if log.is_alone() && end_without_gap != self.recovery_point.get() {
+        if log.keeps_evidence && !is_claimed && end_without_gap != self.recovery_point.get() {
             self.report.lost_offsets.push(gap);
             return false;
         }

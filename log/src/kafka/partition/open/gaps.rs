@@ -1,14 +1,21 @@
-//! Finds the segments that a [log without replicas](crate::Log::open_unreplicated) or a [`RollingLog`] has lost.
+//! Finds the data that a [log without replicas](crate::Log::open) or a [`RollingLog`] has lost.
 //!
 //! Each open fails until a repair has accepted the loss.
+//!
+//! | Lost | Evidence |
+//! |---|---|
+//! | Any segment, or the end of one | The claim in the [checkpoint](super::checkpoint), and its recovery point |
+//! | The snapshot of deleted producers | [`kseg-needs`](crate::kafka::partition::needs) |
+//!
+//! A log of an earlier release, of a replica or of Kafka has no claim in its first open. Kafka's files then decide:
 //!
 //! | Lost segment | Evidence |
 //! |---|---|
 //! | Any sealed one | Its indexes |
 //! | The first | The stored log start and the first leader epoch, which can both lag after a crash |
 //! | One between others | The end of its predecessor, unless the log is compacted |
-//! | The last | The recovery point. Its indexes alone cause a warning, because a crash during a roll can leave them. |
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
@@ -51,75 +58,125 @@ impl Loading<'_> {
         Ok(checkpoint.read(log.backend.names())?.remove(&log.partition).unwrap_or(Offset::ZERO))
     }
 
-    /// Checks the listing, before the indexes without a segment are removed.
-    pub(super) fn check_files_of_unreplicated(&mut self, files: &[SegmentFile]) -> Result<()> {
+    /// Checks the listing, before any file is changed.
+    pub(super) fn check_listed_segments(&mut self, files: &[SegmentFile]) -> Result<()> {
         let log = self.log;
-        // An interrupted restart leaves the epochs and the log start of the earlier records.
-        let has_swapped = !self.report.completed.is_empty();
-        if !log.is_alone() || log.is_tiered() || has_swapped {
+        if !log.keeps_evidence || log.is_tiered() {
             return Ok(());
         }
+        let bases = bases_of(files);
 
-        let bases =
-            files.iter().filter(|(_, file, _)| file.kind == FileKind::Log).map(|(_, file, _)| file.offset);
         for base in self.missing_segments(files) {
-            if let Some(next) = bases.clone().filter(|&next| next > base).min() {
-                return Err(self.loss(base.max(self.log_start)..next));
+            let end = bases.range(base.next()..).next().copied().unwrap_or(self.recovery_point);
+            if end > base.max(self.log_start) {
+                return Err(self.loss(base.max(self.log_start)..end));
             }
         }
 
-        let Some(first_epoch) = log.epochs.read().entries().first().copied() else { return Ok(()) };
-        let start = self.log_start.max(first_epoch.start_offset);
-        match bases.min() {
-            Some(first) if first <= start || log.config().cleanup_policy.compact => {}
-            Some(first) if self.clean => return Err(self.loss(start..first)),
-            Some(first) => self.report.lost_offsets.push(start..first),
-            None => _ = self.report.missing_segments.insert(start),
+        let Some(&first) = bases.first() else {
+            let lost = self.log_start..self.recovery_point;
+            return if lost.is_empty() { Ok(()) } else { Err(self.loss(lost)) };
+        };
+        let first_epoch_start = log.epochs.read().entries().first().map(|entry| entry.start_offset);
+        let claimed = self.checkpoint.and_then(|stored| stored.claimed_start());
+        let Some(start) = claimed.max(first_epoch_start).map(|start| start.max(self.log_start)) else {
+            return Ok(());
+        };
+        if first <= start {
+            return Ok(());
+        }
+
+        // An interrupted restart leaves the epochs and the log start of the earlier records.
+        let is_explained = log.config().cleanup_policy.compact || !self.report.completed.is_empty();
+        match claimed {
+            None if is_explained => {}
+            None if !self.clean => self.report.lost_offsets.push(start..first),
+            _ => return Err(self.loss(start..first)),
         }
         Ok(())
     }
 
-    /// Checks the recovered segments, which reach `end` if there are any.
-    pub(super) fn check_offsets_of_unreplicated(&self, end: Option<Offset>) -> Result<()> {
+    /// Fails if the snapshot that knows the producers of deleted segments is lost.
+    pub(super) fn check_needed_snapshot(&self, files: &[SegmentFile]) -> Result<()> {
         let log = self.log;
-        if !log.is_alone() {
+        if !self.report.has_needs {
+            return Ok(());
+        }
+        let needs = log.load_needs()?;
+        let was_visited =
+            self.checkpoint.is_some_and(|stored| stored.complete_from.is_none()) && log.keeps_evidence;
+        if !log.guards_snapshot() || was_visited {
+            return Ok(());
+        }
+
+        // Recovery rebuilds the snapshots after the segment at which it starts.
+        let bases = bases_of(files);
+        let base_at = |offset: Offset| bases.range(..=offset).next_back().or(bases.first()).copied();
+        let Some(first) = base_at(self.log_start) else { return Ok(()) };
+        let recovered_from = base_at(self.recovery_point).filter(|_| !self.clean);
+        let last_usable = recovered_from.map_or(Offset::new(i64::MAX), |base| base.max(first));
+
+        match needs.lost_snapshot(&*log.backend, &log.dir, first, last_usable)? {
+            Some(offset) => Err(log.snapshot_loss(offset)),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the recovered segments, which reach `end` if there are any, and finds the offset from which they are complete.
+    pub(super) fn check_recovered_segments(&mut self, end: Option<Offset>) -> Result<()> {
+        let log = self.log;
+        if !log.keeps_evidence {
             return Ok(());
         }
 
         let end = end.unwrap_or(self.log_start);
         if end < self.recovery_point {
-            // After a crash, the log may have had more records than its checkpoint shows.
-            let later = if self.clean { "" } else { ", and so are any later ones" };
-            return Err(self.loss_with(end..self.recovery_point, later));
-        }
-        if log.config().cleanup_policy.compact {
-            return Ok(());
+            return Err(self.loss(end..self.recovery_point));
         }
 
-        // The log may have had another cleanup policy.
-        let start = self.cleaned_end()?.max(self.log_start);
+        let segments = log.segments();
+        let first = segments.as_slice().first().map_or(self.log_start, |first| first.base_offset());
+        self.complete_from = Some(first);
 
-        for pair in log.segments().as_slice().windows(2).filter(|pair| pair[1].base_offset() > start) {
+        let stored_pairs =
+            segments.as_slice().windows(2).filter(|pair| pair[1].base_offset() > self.log_start);
+        for pair in stored_pairs.rev() {
             let reached = pair[0].next_offset().map_err(|error| log.wrap(error))?;
             pair[0].release_file();
-            if reached < pair[1].base_offset() {
-                return Err(self.loss(reached.max(start)..pair[1].base_offset()));
+
+            let gap = reached.max(self.log_start)..pair[1].base_offset();
+            if gap.is_empty() {
+                continue;
             }
+            if self.is_lost(&gap)? {
+                return Err(self.loss(gap));
+            }
+            self.complete_from = Some(gap.end);
+            break;
         }
         Ok(())
     }
 
-    fn loss(&self, offsets: Range<Offset>) -> Error {
-        self.loss_with(offsets, "")
+    /// Returns whether a gap between two segments had records.
+    fn is_lost(&self, gap: &Range<Offset>) -> Result<bool> {
+        let log = self.log;
+        match self.checkpoint.filter(|stored| stored.complete_from.is_some()) {
+            Some(stored) => stored.claims(&*log.backend, &log.dir, gap),
+            // The log may have had another cleanup policy.
+            None => Ok(!log.config().cleanup_policy.compact && gap.end > self.cleaned_end()?),
+        }
     }
 
-    fn loss_with(&self, offsets: Range<Offset>, addition: &str) -> Error {
+    fn loss(&self, offsets: Range<Offset>) -> Error {
         let cause = format!(
-            "offsets {} to {} are lost{addition}; restore their segment, run `kseg repair` on this folder, or read the other records \
-             with `Log::open_replica`",
+            "offsets {} to {} are lost; restore their segment, or accept the loss with `kseg repair --write` on this folder",
             offsets.start,
             offsets.end.get() - 1
         );
         Error::Lost { path: self.log.dir.clone(), cause }
     }
+}
+
+fn bases_of(files: &[SegmentFile]) -> BTreeSet<Offset> {
+    files.iter().filter(|(_, file, _)| file.kind == FileKind::Log).map(|(_, file, _)| file.offset).collect()
 }

@@ -57,6 +57,7 @@ impl Folder<'_> {
             };
             let marked = name.strip_prefix(own_files::DAMAGED_PREFIX).and_then(|base| base.parse().ok());
             self.report.damaged_segments.extend(marked.map(Offset::new));
+            self.report.has_needs |= name == own_files::NEEDS;
             self.report.unsynced_rolls.extend(UnsyncedRoll::parse(name));
 
             match parse_own_name(self.backend, self.dir, &entry)? {
@@ -141,7 +142,7 @@ impl Folder<'_> {
             StartFile::create(self.backend, self.dir, start)?;
         }
         if let Some(state) = Checkpoint::read(self.backend, self.dir)? {
-            self.backend.names().replace(&self.path(STATE_FILE), state.truncated_to(start).as_bytes())?;
+            self.backend.names().replace(&self.path(STATE_FILE), &state.changed_to(start))?;
         }
         Ok(())
     }

@@ -67,6 +67,8 @@ pub struct LoadReport {
     pub(crate) kept_damage: BTreeMap<(Offset, u64), Range<Offset>>,
     /// The base offsets of the segments with such damage, or with the marker of an earlier run.
     pub(crate) damaged_segments: BTreeSet<Offset>,
+    /// Whether the folder has a `kseg-needs` file.
+    pub(crate) has_needs: bool,
     /// The rolls whose segments may not have been synced.
     pub(crate) unsynced_rolls: BTreeSet<UnsyncedRoll>,
     /// The `.cut` files that had room for only the end of an invalid tail.

@@ -38,15 +38,15 @@ struct Outcome {
 impl Case {
     /// Returns every combination. Each offset is below, at or above [`OFFSET`].
     fn all() -> impl Iterator<Item = Case> {
-        (0..3_usize.pow(4) << 11).map(|number| {
+        (0..3_usize.pow(4) << 12).map(|number| {
             let flag = |bit: u32| (number >> bit) & 1 == 1;
-            let digit = |place: u32| (number >> 11) / 3_usize.pow(place) % 3;
+            let digit = |place: u32| (number >> 12) / 3_usize.pow(place) % 3;
             let offset = |place| Offset::new(OFFSET.get() + [-1, 0, 1][digit(place)]);
             let on_gap = [OnGap::Wait, OnGap::Fill, OnGap::Truncate][digit(0)];
 
             Case {
                 mode: RecoveryMode {
-                    role: Default::default(),
+                    role: if flag(11) { Mode::Store } else { Mode::Replica },
                     protect_durable: flag(0),
                     sync_before_roll: flag(1),
                     on_gap,
@@ -130,7 +130,10 @@ type Row = (Decision, fn(&Case) -> bool);
 const TABLE: [Row; 10] = [
     (Refuse(RaisedOffset), |case| case.is_raised && case.is_embedded && case.mode.on_gap == OnGap::Fill),
     (Truncate(Unprotected), |case| !case.is_protected()),
-    (Truncate(UnwrittenTail), |case| case.is_last_segment && case.has_unwritten_tail && !case.hides_batch),
+    (Truncate(UnwrittenTail), |case| {
+        let may_be_unwritten = OFFSET >= case.recovery_point || case.mode.role == Mode::Store;
+        may_be_unwritten && case.is_last_segment && case.has_unwritten_tail && !case.hides_batch
+    }),
     (Refuse(BelowRecoveryPoint), |case| OFFSET < case.recovery_point),
     (Truncate(UnsyncedRolls), |case| !case.mode.sync_before_roll && !case.has_waiting_records()),
     (Refuse(SealedSegment), |case| !case.is_last_segment),

@@ -1,0 +1,147 @@
+//! Without replicas, compaction leaves no gaps, so no damage can renumber or hide a record.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use kseg_cleaner::{Cleaner, CleanerOptions, Unhindered};
+use kseg_format::{
+    BatchOptions, Batches, LeaderEpoch, Offset, Origin, Producer, ProducerEpoch, ProducerId,
+    RecordBatchBuilder, Sequence, Timestamp,
+};
+use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_log::verify::Verifier;
+use kseg_log::{Error, Isolation, Log, LogConfig, OpenOptions, Result};
+
+const DIR: &str = "/data/t-0";
+const SEGMENT: &str = "/data/t-0/00000000000000000000.log";
+const KEPT: [i64; 6] = [2, 3, 9, 17, 20, 27];
+
+fn open(disk: &Arc<PowerLoss>) -> Result<Log> {
+    let config = LogConfig::from_pairs([("cleanup.policy", "compact"), ("index.interval.bytes", "150")])?;
+    Log::open_unreplicated(DIR, OpenOptions { config, ..OpenOptions::new(disk.clone()) })
+}
+
+fn compact(log: &Log) -> kseg_cleaner::Result<()> {
+    let mut options = CleanerOptions::default();
+    options.map_bytes = 4096;
+    Cleaner::new(options)?.compact(log, None, &Unhindered).map(drop)
+}
+
+/// Appends a record whose value is its offset. A new epoch starts at every seventh, and offset 9 has a producer.
+fn put(log: &Log, key: &str) {
+    let offset = log.log_end_offset().get();
+    let producer = Producer {
+        id: ProducerId::new(7),
+        epoch: ProducerEpoch::new(0),
+        base_sequence: Some(Sequence::new(0)),
+    };
+    let options = BatchOptions { producer: (offset == 9).then_some(producer), ..BatchOptions::default() };
+
+    let (mut builder, mut batch) = (RecordBatchBuilder::new(options), BytesMut::new());
+    let time = Some(Timestamp::new(log.now_ms()));
+    builder.append(time, Some(key.as_bytes()), Some(&offset.to_be_bytes()), &[]).unwrap();
+    builder.finish(&mut batch).unwrap();
+    log.append_as_leader(batch, LeaderEpoch::new(offset as i32 / 7), Origin::Client).unwrap();
+}
+
+/// Returns a disk with a closed log. Its first segment has only [`KEPT`] of 30 offsets, and two more segments follow.
+fn compacted() -> Arc<PowerLoss> {
+    let disk = Arc::new(PowerLoss::new());
+    let log = open(&disk).unwrap();
+    for offset in 0..30 {
+        put(&log, &if KEPT.contains(&offset) { offset.to_string() } else { "replaced".to_owned() });
+    }
+    log.roll(None).unwrap();
+    put(&log, "replaced");
+    log.roll(None).unwrap();
+    log.sync().unwrap();
+
+    compact(&log).unwrap();
+    put(&log, "last");
+    log.close().unwrap();
+    disk
+}
+
+/// Returns the offsets from `start` up to the first error, after checking each against its value.
+fn offsets(log: &Log, start: i64) -> Vec<i64> {
+    let records =
+        log.records(Offset::new(start), Isolation::Committed).into_iter().flatten().map_while(Result::ok);
+    let checked = records.map(|record| {
+        assert_eq!(record.value.unwrap()[..], record.offset.get().to_be_bytes(), "a read from {start}");
+        record.offset.get()
+    });
+    checked.collect()
+}
+
+#[test]
+fn each_batch_starts_where_the_previous_one_ends() {
+    let disk = compacted();
+    let bytes = disk.names().read(Path::new(SEGMENT), u64::MAX).unwrap().unwrap();
+
+    let batches = Batches::new(&bytes).map(|batch| *batch.unwrap().verify().unwrap().header());
+    let spans =
+        Vec::from_iter(batches.map(|one| (one.base_offset().unwrap().get(), one.records_count().unwrap())));
+
+    // A batch grows up to the next leader epoch, unless it has a producer.
+    let expected = [
+        (0, 0),
+        (2, 1),
+        (3, 1),
+        (7, 0),
+        (9, 1),
+        (10, 0),
+        (14, 0),
+        (17, 1),
+        (20, 1),
+        (21, 0),
+        (27, 1),
+        (28, 0),
+        (30, 1),
+    ];
+    assert_eq!(spans, expected);
+    assert_eq!(offsets(&open(&disk).unwrap(), 0), [&KEPT[..], &[30, 31]].concat());
+
+    let report = Verifier::new(&*disk).partition(Path::new(DIR)).unwrap();
+    assert!(report.findings.is_empty(), "{:?}", report.findings);
+}
+
+#[test]
+fn a_damaged_base_offset_renumbers_no_record() {
+    let intact = compacted();
+    let bytes = intact.names().read(Path::new(SEGMENT), u64::MAX).unwrap().unwrap();
+
+    let mut position = 0;
+    for batch in Batches::new(&bytes) {
+        for bit in 0..6 {
+            let disk = Arc::new(intact.after(Loss::Nothing));
+            let mut damaged = bytes.clone();
+            damaged[position + 7] ^= 1 << bit;
+            disk.names().write(Path::new(SEGMENT), &damaged, true).unwrap();
+            println!("bit {bit} at {position}");
+
+            let Ok(log) = open(&disk) else { continue };
+            (0..31).for_each(|start| drop(offsets(&log, start)));
+            let all: Result<Vec<_>> = log.records(Offset::ZERO, Isolation::Committed).unwrap().collect();
+            assert!(all.is_err());
+
+            log.roll(None).unwrap();
+            assert!(compact(&log).is_err(), "a compaction would make the wrong offset look right");
+        }
+        position += batch.unwrap().size();
+    }
+}
+
+#[test]
+fn a_compacted_segment_cannot_lose_its_last_batch_unnoticed() {
+    let disk = compacted();
+    let bytes = disk.names().read(Path::new(SEGMENT), u64::MAX).unwrap().unwrap();
+    let last = Batches::new(&bytes).last().unwrap().unwrap().size();
+
+    for ending in ["log", "index", "timeindex"] {
+        disk.names().remove(&Path::new(SEGMENT).with_extension(ending)).unwrap();
+    }
+    disk.names().write(Path::new(SEGMENT), &bytes[..bytes.len() - last], true).unwrap();
+
+    assert!(matches!(open(&disk), Err(Error::Lost { .. })));
+}
