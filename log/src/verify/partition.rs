@@ -209,6 +209,17 @@ impl<'a> Partition<'a> {
         !offsets.is_empty() && gap::is_claimed_by_log(self.backend, self.dir, &offsets)
     }
 
+    /// Returns the end of the manifest's claim, if the last segment has the claimed size. The manifest's own check then skips it.
+    fn end_of_whole_claim(&self) -> Option<i64> {
+        let claim = self.directory.snapshot.recorded_claim(self.key.as_ref()?)?;
+        let claimed = claim.segments.as_ref()?.last()?;
+        let last = self.segments.len().checked_sub(1)?;
+
+        let size = self.backend.names().stat(&self.path(last)).ok()??.len;
+        (self.base(last) == Some(claimed.offsets.start.get()) && size == claimed.size)
+            .then_some(claimed.offsets.end.get())
+    }
+
     /// Returns whether a standalone log that makes no gaps has reached `end` after its last sync.
     fn has_passed_claim(&self, end: i64) -> bool {
         let stored = Checkpoint::read_current(self.backend, self.dir).ok().flatten();
@@ -468,7 +479,7 @@ impl<'a> Partition<'a> {
             _ if summary.open_ended => None,
             None => self
                 .check_end(&summary, report)
-                .or(self.own_end.filter(|&end| end > summary.end))
+                .or(self.own_end.or_else(|| self.end_of_whole_claim()).filter(|&end| end > summary.end))
                 .filter(|_| !orphaned)
                 .and_then(|end| gap(summary.end..end, summary.tail.clone(), true)),
             Some(next) if summary.end < next => {

@@ -131,7 +131,12 @@ impl StoreFiles {
         let may_have_had_journal = stored.may_have_had_journal;
         let had_damaged_manifest = stored.is_damaged && stored.manifest.is_store;
 
-        let manifest = Arc::new(ManifestWriter::new(options.backend.clone(), path, stored, has_marker));
+        let manifest = ManifestWriter::new(options.backend.clone(), path, stored, has_marker);
+        let manifest = Arc::new(if settings.mode == Mode::Unreplicated {
+            manifest.with_spare_space()
+        } else {
+            manifest
+        });
         let is_store = manifest.is_store();
         let files = SharedStore { resume: ResumePoints::new(), manifest };
         let shared = Arc::new(DirShared::new(path, anchor, removals, inspector, settings, is_store, files));

@@ -57,8 +57,7 @@ impl Inner {
             replacements: Vec::new(),
             truncating: None,
         };
-        let claim = self.describe(&claimed, &ALL_SEGMENTS);
-        claimed.manifest.record([Change::Partition(self.partition.clone(), claim)]);
+        self.replace_claim(&claimed);
         *claims = Some(claimed);
     }
 
@@ -150,21 +149,33 @@ impl Inner {
         offset: Offset,
         truncate: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
-        let kept_end = if self.store.claims.is_some() { self.end_kept_below(offset) } else { Offset::ZERO };
-        let manifest = self.update_claim(|claimed| {
+        let Some(claims) = &self.store.claims else { return truncate() };
+        let kept_end = self.end_kept_below(offset);
+        let manifest = claims.lock().as_mut().map(|claimed| {
             claimed.truncating = Some(offset);
             claimed.end = claimed.end.min(kept_end);
-            ALL_SEGMENTS
+            self.replace_claim(claimed);
+            claimed.manifest.clone()
         });
         manifest.map_or(Ok(()), |manifest| manifest.sync_before_removal())?;
 
         let value = truncate()?;
 
-        self.update_claim(|claimed| {
+        if let Some(claimed) = &mut *claims.lock() {
             claimed.truncating = None;
-            ALL_SEGMENTS
-        });
+            self.replace_claim(claimed);
+        }
         Ok(value)
+    }
+
+    /// Records the whole claim.
+    fn replace_claim(&self, claimed: &Claimed) {
+        let mut claim = self.describe(claimed, &ALL_SEGMENTS);
+        if claimed.truncating.is_some() && claim.offsets.is_empty() {
+            // The log may restart at another offset, so even its start is unknown.
+            claim = PartitionClaim::default();
+        }
+        claimed.manifest.record([Change::Partition(self.partition.clone(), claim)]);
     }
 
     /// Calls `change`, and records the offsets and the segments whose base offsets it returns. Returns the manifest if

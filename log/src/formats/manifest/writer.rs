@@ -39,12 +39,16 @@ const GROWTH_MAX: u64 = 16 << 20;
 /// The growth beyond a new snapshot that a shutdown leaves in the file.
 const GROWTH_AT_CLOSE: u64 = 4 << 10;
 
+/// The zeros that follow the frames of a directory without a reserve, so that a full disk does not refuse the next claims.
+const SPARE_BYTES: u64 = 16 << 10;
+
 /// The manifest of a data directory in memory, and its file.
 #[derive(Debug)]
 pub(crate) struct ManifestWriter {
     backend: Arc<dyn Backend>,
     path: PathBuf,
     is_store: bool,
+    keeps_spare_space: bool,
     /// Held during a sync, so that only one caller can receive its error.
     syncing: Mutex<()>,
     /// Held during a write or a replacement, but not during the sync of appended frames.
@@ -60,6 +64,8 @@ struct State {
     /// The length of the file without its progress frame, or `None` if it lacks changes and must be replaced.
     len: Option<u64>,
     snapshot_len: u64,
+    /// The end of the zeros after the frames, if this writer has added any to the current file.
+    spare_end: u64,
     /// The accepted losses that a truncation to the file's first frame keeps.
     front_losses: Accepted,
     file: Option<Arc<dyn RawFile>>,
@@ -86,6 +92,7 @@ impl ManifestWriter {
             synced: len.map(|_| stored.sequence),
             len,
             snapshot_len: len.unwrap_or(0),
+            spare_end: 0,
             front_losses: stored.front_losses,
             file: None,
             has_outdated_file: stored.has_outdated_file,
@@ -95,9 +102,15 @@ impl ManifestWriter {
             backend,
             path: root.join(MANIFEST),
             is_store: state.manifest.is_store,
+            keeps_spare_space: false,
             syncing: Mutex::new(()),
             state: Mutex::new(state),
         }
+    }
+
+    /// Makes the writer keep [`SPARE_BYTES`] ahead of its frames.
+    pub(crate) fn with_spare_space(self) -> Self {
+        ManifestWriter { keeps_spare_space: true, ..self }
     }
 
     /// Returns whether the manifest has claims about the directory's files.
@@ -280,9 +293,25 @@ impl ManifestWriter {
         let end = len + frames.len() as u64;
         frames.extend(codec::progress_frame(state.sequence, &state.manifest));
 
+        let written_end = len + frames.len() as u64;
         write_all(&*self.file(state)?, len, Bytes::from(frames).into())?;
         state.len = Some(end);
+
+        self.extend_spare_space(state, written_end);
         Ok(())
+    }
+
+    /// Adds zeros to the file once half of those after `written_end` are used. A failure leaves the file valid.
+    fn extend_spare_space(&self, state: &mut State, written_end: u64) {
+        if !self.keeps_spare_space || state.spare_end >= written_end + SPARE_BYTES / 2 {
+            return;
+        }
+        let Ok(file) = self.file(state) else { return };
+
+        let zeros = Bytes::from(vec![0; SPARE_BYTES as usize]);
+        if write_all(&*file, written_end, zeros.into()).is_ok() {
+            state.spare_end = written_end + SPARE_BYTES;
+        }
     }
 
     fn replace(&self, state: &mut State) -> Result<(), IoError> {
@@ -297,6 +326,7 @@ impl ManifestWriter {
         state.front_losses = state.manifest.accepted.clone();
         state.snapshot_len = bytes.len() as u64;
         state.len = Some(state.snapshot_len);
+        state.spare_end = 0;
         state.synced = Some(state.sequence);
 
         if state.has_outdated_file {

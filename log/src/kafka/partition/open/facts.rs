@@ -11,6 +11,7 @@ use super::Loading;
 use super::decision::{
     DamageFacts, Decision, GapFacts, LazyFact, RefuseReason, TruncateReason, judge_damage, judge_gap,
 };
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::rules::DirRules;
 use crate::kafka::partition::batch_size_max;
@@ -109,8 +110,10 @@ impl Loading<'_> {
     /// Returns whether the gap from `offset` to the last batch of the log is damage that a repair must remove.
     pub(super) fn is_gap_damage(&mut self, offset: Offset, last_batch: Range<Offset>) -> bool {
         let log = self.log;
-        let is_claimed =
+        let has_own_claim =
             log.keeps_evidence && self.checkpoint.is_some_and(|stored| stored.complete_from.is_some());
+        // Such a log rejects appends after a gap, and its compaction leaves none.
+        let is_claimed = has_own_claim || (log.mode.is_only_copy() && hooks::claimed_segments(log).is_some());
         let facts = GapFacts {
             last_batch,
             log_start: self.log_start,
