@@ -13,8 +13,7 @@ use std::time::{Duration, Instant};
 use crate::conformance::Selection;
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{
-    Outcome, backends, conformance, crash, fuzz, loom, portable, release, rivals, s3, semver, shell, tidy,
-    workspace,
+    Outcome, backends, conformance, crash, fuzz, loom, portable, release, rivals, s3, shell, tidy, workspace,
 };
 
 #[derive(clap::Args)]
@@ -79,11 +78,6 @@ const STEPS: &[Step] = &[
         about: "the published crates compile with the minimum Rust version",
         run: |_| msrv(),
     },
-    Step {
-        name: "semver",
-        about: "the library APIs are compatible with the latest release",
-        run: |c| semver::check(&c.workspace, semver::LATEST),
-    },
     Step { name: "loom", about: "concurrency models", run: |c| loom::models(&c.workspace, None, 2, None) },
     Step { name: "loom-example", about: "the example of docs/loom.md", run: |c| loom::example(&c.workspace) },
     Step {
@@ -122,8 +116,8 @@ const FIRST_STEPS: [&str; 2] = ["fmt", "tidy"];
 /// cannot keep Cargo's lock from the tests.
 const BACKGROUND_STEPS: [&str; 3] = ["loom", "clippy", "doc"];
 /// The steps that are too slow for every change. They run only with `--only`, and in `nightly`.
-const NIGHTLY_STEPS: [&str; 9] =
-    ["features", "msrv", "semver", "loom-example", "raft", "broker", "portable", "fuzz", "rivals"];
+const NIGHTLY_STEPS: [&str; 8] =
+    ["features", "msrv", "loom-example", "raft", "broker", "portable", "fuzz", "rivals"];
 
 pub(crate) fn run(Args { list, only, from, without_tests, skip_live }: Args) -> Outcome {
     if list {

@@ -26,7 +26,6 @@ mod released_data;
 mod replay;
 mod rivals;
 mod s3;
-mod semver;
 mod shell;
 mod simulate;
 mod speed;

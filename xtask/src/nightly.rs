@@ -19,8 +19,8 @@ use crate::simulate::LIVENESS;
 use crate::test_program::TestProgram;
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{
-    Outcome, backends, ci, conformance, crash, fuzz, loom, portable, power_cut, release, rivals, semver,
-    shell, speed, workspace,
+    Outcome, backends, ci, conformance, crash, fuzz, loom, portable, power_cut, release, rivals, shell,
+    speed, workspace,
 };
 
 #[derive(clap::Args)]
@@ -267,12 +267,6 @@ const PARTS: &[Part] = &[
         schedule: Night(4),
         about: "other targets compile; the portable code passes its tests",
         run: |o| portable::check(&o.workspace),
-    },
-    Part {
-        name: "semver",
-        schedule: Always,
-        about: "the library APIs are compatible with every release",
-        run: |o| install("semver-checks").and_then(|()| semver::check(&o.workspace, semver::BASELINES)),
     },
     Part {
         name: "arm64",

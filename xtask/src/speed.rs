@@ -10,13 +10,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use self::stats::{Summary, Verdict};
-use crate::{Outcome, semver, shell, workspace};
+use crate::{Outcome, shell, workspace};
 
 /// The workloads of `speed/probe.rs`.
 const WORKLOADS: [&str; 7] = ["log-flush", "log-append", "commit", "stream", "lookup", "scan", "steady-p99"];
 /// A workload fails if the whole interval of its ratio is below this.
 const RATIO_MIN: f64 = 0.9;
 const ROUNDS: u16 = 20;
+const LATEST_RELEASE: &str = "9fff39ad";
 const WORKING_TREE: &str = ".";
 
 #[derive(clap::Args)]
@@ -25,7 +26,7 @@ pub(crate) struct Args {
     #[arg(long, default_value = WORKING_TREE)]
     candidate: String,
     /// The revision to compare with, by default the latest release
-    #[arg(long, default_value = semver::LATEST[0], hide_default_value = true)]
+    #[arg(long, default_value = LATEST_RELEASE, hide_default_value = true)]
     baseline: String,
     /// The directory to measure in (default: the target directory)
     #[arg(long)]
@@ -37,12 +38,7 @@ pub(crate) struct Args {
 
 /// Compares the working tree with the latest release.
 pub(crate) fn check() -> Outcome {
-    run(Args {
-        candidate: WORKING_TREE.into(),
-        baseline: semver::LATEST[0].into(),
-        dir: None,
-        rounds: ROUNDS,
-    })
+    run(Args { candidate: WORKING_TREE.into(), baseline: LATEST_RELEASE.into(), dir: None, rounds: ROUNDS })
 }
 
 pub(crate) fn run(args: Args) -> Outcome {
@@ -73,7 +69,7 @@ fn build(revision: &str, scratch: &Path) -> Result<PathBuf, String> {
         ("probe".to_owned(), root.to_path_buf())
     } else {
         let commit = shell::output(shell::command("git").args(["rev-parse", "--verify", revision]))?;
-        (format!("probe-{commit:.8}"), semver::export(commit.trim(), &scratch.join(commit.trim()))?)
+        (format!("probe-{commit:.8}"), export(commit.trim(), &scratch.join(commit.trim()))?)
     };
 
     let probe = root.join("xtask/speed/probe.rs");
@@ -94,6 +90,28 @@ fn build(revision: &str, scratch: &Path) -> Result<PathBuf, String> {
     let mut cargo = shell::cargo(["build", "--quiet", "--release", "--target-dir"]);
     shell::run(cargo.arg(scratch).current_dir(&package).env("CARGO_INCREMENTAL", "0"))?;
     Ok(scratch.join("release").join(name))
+}
+
+/// Extracts the files of `commit` under `dir`, and returns their directory.
+fn export(commit: &str, dir: &Path) -> Result<PathBuf, String> {
+    shell::output(shell::command("git").args(["cat-file", "-e", commit]))
+        .map_err(|_| format!("commit {commit} is not in this clone; run `git fetch --unshallow`"))?;
+    let (tar, source) = (dir.join("source.tar"), dir.join("source"));
+    fs::create_dir_all(&source).map_err(|e| format!("{}: {e}", source.display()))?;
+    shell::output(shell::command("git").args(["archive", commit, "-o"]).arg(&tar))?;
+    shell::output(shell::command("tar").arg("-xf").arg(&tar).arg("-C").arg(&source))?;
+    // With the same versions of the dependencies, both sides share their builds.
+    shell::output(shell::command("cp").arg("Cargo.lock").arg(&source))?;
+    let (path, current) = (source.join("Cargo.toml"), shell::text(&workspace::root().join("Cargo.toml"))?);
+    fs::write(&path, with_profiles(&shell::text(&path)?, &current))
+        .map_err(|e| format!("{}: {e}", path.display()))?;
+    Ok(source)
+}
+
+/// Returns `manifest` with the profiles of `other`, so that both share builds. Each manifest ends with its profiles.
+fn with_profiles(manifest: &str, other: &str) -> String {
+    let start = |text: &str| text.find("\n[profile.").unwrap_or(text.len());
+    [&manifest[..start(manifest)], &other[start(other)..]].concat()
 }
 
 fn measure(program: &Path, workload: &str, parent: &Path) -> Result<f64, String> {
