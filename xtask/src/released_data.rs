@@ -1,5 +1,6 @@
 //! Tests that a data directory written by a release still opens. `compatibility/generate` defines its contents.
 
+mod defaults;
 mod markers;
 mod replica;
 mod standalone;
