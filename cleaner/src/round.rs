@@ -89,13 +89,13 @@ pub struct Round {
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let mut options = OpenOptions::new(kseg_io_backends::open("memory")?);
 /// options.config = LogConfig::from_pairs([("cleanup.policy", "compact")])?;
-/// let log = std::sync::Arc::new(Log::open_replica(std::path::Path::new("/data/orders-0"), options)?);
+/// let log = std::sync::Arc::new(Log::open_unreplicated("/data/orders", options)?);
 /// let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
 /// for value in ["old", "new"] {
 ///     writer.append(Some(Timestamp::new(1000)), Some(b"key"), Some(value.as_bytes()), &[])?;
 ///     writer.flush()?;
 /// }
-/// log.advance_high_watermark(log.log_end_offset());
+/// log.sync()?;
 /// log.roll(None)?;
 ///
 /// let round = Cleaner::new(CleanerOptions::default())?.compact(&log, None, &Unhindered)?;

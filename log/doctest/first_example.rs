@@ -1,8 +1,7 @@
-use std::path::Path;
-use kseg_log::{Isolation, Log, OpenOptions};
+use kseg_log::{Isolation, Log};
 
 fn main() -> kseg_log::Result<()> {
-    let log = Log::open_unreplicated(Path::new("data/orders-0"), OpenOptions::default())?;
+    let log = Log::open("data/orders-0")?;
     eprint!("{}", log.load_report()); // what recovery found, if anything
     log.append_record(Some(b"table-7"), Some(b"2 coffees"))?; // returns its offset
     log.sync()?; // the record is durable now

@@ -1,6 +1,5 @@
 // The set-up that the API examples share. Each example includes this file as a module.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use kseg_log::append::WriterOptions;
@@ -9,7 +8,7 @@ use kseg_log::{BatchWriter, Log, LogDir, LogDirOptions, OpenOptions};
 
 /// Returns a log in memory with one batch per value. The timestamps are 1000, 2000 and so on.
 pub fn log(values: &[&str]) -> kseg_log::Result<Arc<Log>> {
-    let log = Arc::new(Log::open_replica(Path::new("/data/orders-0"), OpenOptions::new(memory()))?);
+    let log = Arc::new(Log::open_unreplicated("/data/orders-0", OpenOptions::new(memory()))?);
     let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
     for (n, value) in (1..).zip(values) {
         writer.append(Some(Timestamp::new(n * 1000)), None, Some(value.as_bytes()), &[])?;
@@ -20,7 +19,7 @@ pub fn log(values: &[&str]) -> kseg_log::Result<Arc<Log>> {
 
 /// Returns an empty data directory in memory.
 pub fn dir() -> kseg_log::Result<LogDir> {
-    LogDir::open_replica(Path::new("/data"), LogDirOptions::new(memory()))
+    LogDir::open_unreplicated("/data", LogDirOptions::new(memory()))
 }
 
 fn memory() -> Arc<dyn kseg_log::runtime::Backend> {

@@ -3,7 +3,6 @@
 //! `cargo run -p kseg-log --example committed`
 
 use std::error::Error;
-use std::path::Path;
 
 use bytes::BytesMut;
 use kseg_format::{
@@ -56,14 +55,13 @@ fn end(log: &Log, producer: i64, committed: bool) -> Result<(), Box<dyn Error>> 
         &mut batch,
     )?;
     log.append_as_leader(batch, LeaderEpoch::new(0), Origin::Coordinator)?;
-    // Without replicas, every appended record is committed.
-    log.advance_high_watermark(log.log_end_offset());
-    Ok(())
+    // Without replicas, the durable records are committed.
+    Ok(log.sync()?)
 }
 
 fn run() -> Result<[Records; 2], Box<dyn Error>> {
     let backend = kseg_io_backends::open("memory")?;
-    let log = Log::open_replica(Path::new("/data/orders-0"), OpenOptions::new(backend))?;
+    let log = Log::open_unreplicated("/data/orders", OpenOptions::new(backend))?;
     send(&log, 1, 0, "kept")?;
     send(&log, 2, 0, "taken back")?;
     end(&log, 1, true)?;

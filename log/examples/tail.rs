@@ -3,7 +3,6 @@
 //! `cargo run -p kseg-log --example tail` prints the records of a concurrent writer.
 
 use std::error::Error;
-use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
@@ -12,16 +11,14 @@ use kseg_log::{BatchWriter, Isolation, Log, Offset, OpenOptions};
 
 fn run(count: i64) -> Result<Vec<(Offset, String)>, Box<dyn Error>> {
     let backend = kseg_io_backends::open("memory")?;
-    let log = Arc::new(Log::open_replica(Path::new("/data/lines-0"), OpenOptions::new(backend))?);
+    let log = Arc::new(Log::open_unreplicated("/data/lines", OpenOptions::new(backend))?);
     let mut reader = log.records(Offset::ZERO, Isolation::HighWatermark)?;
     let writer = thread::spawn(move || {
         let mut writer = BatchWriter::new(log, WriterOptions::default());
         for n in 0..count {
             writer.append(None, None, Some(format!("line {n}").as_bytes()), &[])?;
             if n % 7 == 6 || n + 1 == count {
-                writer.flush()?;
-                // Without replicas, every appended record is committed.
-                writer.log().advance_high_watermark(writer.log().log_end_offset());
+                writer.sync()?; // makes the records durable, and so commits them
             }
         }
         Ok::<_, kseg_log::Error>(())

@@ -4,7 +4,7 @@
 #![doc = include_str!("../doctest/first_example.rs")]
 //! ```
 //!
-//! This creates the log or reopens it, appends a record, and prints the records of all runs. The ten
+//! This creates the log or reopens it, appends a record, and prints the records of all runs. The
 //! [everyday calls](Log#everyday-calls) of [`Log`] cover most programs.
 //!
 //! | To | Use |
@@ -27,12 +27,15 @@
 //!
 //! A Kafka broker can open the files this crate writes, and vice versa.
 //!
-//! Without replicas, use [`Log::open_unreplicated`] or [`LogDir::open_unreplicated`]. They fail rather than truncate a durable
-//! record. [`Log::open_replica`] recovers as a Kafka broker does: it truncates the log at the first damage, and expects a leader to send
-//! those records again.
+//! [`Log`], [`LogDir`] and [`LogManager`] each have three opens:
 //!
-//! Consumer reads, retention and compaction stop at the high watermark, which is the end of the committed records. After either
-//! `open_unreplicated`, [`Log::sync`] advances it. With replicas, the caller advances it with [`Log::advance_high_watermark`].
+//! | Call | Use it for | At damage, recovery | A record is committed |
+//! |---|---|---|---|
+//! | [`open`](Log::open) | The only copy of the records | Fails, unless a crash explains the damage | Once it is durable |
+//! | [`open_unreplicated`](Log::open_unreplicated) | The same, with options | The same | The same |
+//! | [`open_replica`](Log::open_replica) | A log that a leader can fill again | Truncates, as Kafka does | By [`Log::advance_high_watermark`] |
+//!
+//! Consumer reads, retention and compaction stop at the high watermark, which is the end of the committed records.
 //!
 //! Time comes from a [`Clock`] and background tasks run on a [`Scheduler`]. The caller can replace both.
 #![cfg_attr(docsrs, feature(doc_cfg))]

@@ -75,16 +75,17 @@ macro_rules! readme {
 }
 
 /// Replaces the default backend of a log.
-pub(crate) struct OpenOptions;
+pub(crate) struct Log;
 
-impl OpenOptions {
-    pub(crate) fn default() -> kseg_log::OpenOptions {
-        kseg_log::OpenOptions::new(backends::open("").expect("a program is running"))
+impl Log {
+    pub(crate) fn open(folder: &str) -> kseg_log::Result<kseg_log::Log> {
+        let options = kseg_log::OpenOptions::new(backends::open("").expect("a program is running"));
+        kseg_log::Log::open_unreplicated(folder, options)
     }
 }
 
 readme!(cleaner, kseg_cleaner);
-readme!(log, kseg_log, pub(super) use crate::readme_failures::OpenOptions;);
+readme!(log, kseg_log, pub(super) use crate::readme_failures::Log;);
 readme!(segment, kseg_segment);
 
 mod store {

@@ -38,11 +38,10 @@ pub fn handle(broker: &Broker, request: ProduceRequest) -> ProduceResponse {
 
     let results = response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses);
     let appended = results.filter(|result| result.error_code == 0);
-    for ((result, log), commit) in appended.zip(&logs).zip(commits) {
+    for (result, commit) in appended.zip(commits) {
         if let Err(error) = commit {
             result.error_code = ErrorCode::from(error).0;
         }
-        log.advance_high_watermark(log.durable_offset());
     }
     response
 }
