@@ -144,6 +144,10 @@ impl Inner {
         if stored.snapshot == snapshot {
             return Ok(());
         }
+        // A concurrent sync of the snapshot may have failed.
+        if self.fence.is_set() {
+            return Err(self.fenced());
+        }
 
         let next = Needs { snapshot, ..*stored };
         self.write_needs(&mut stored, next, true)

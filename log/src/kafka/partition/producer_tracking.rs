@@ -409,20 +409,18 @@ impl Inner {
         sync: impl FnOnce(&Path) -> Result<(), IoError>,
     ) -> Result<()> {
         let path = self.snapshots().path(offset, Suffix::None);
-        let synced = sync(&path);
-        // No replay can rebuild the snapshot of the first segment.
-        let is_first =
-            || self.segments().as_slice().first().is_some_and(|first| offset <= first.base_offset());
-        if let Err(error) = &synced
-            && !is_first()
-        {
-            discard_unsaved(&*self.backend, &path, error);
-        }
+        let error = match sync(&path) {
+            Err(error) if error.verdict() != Verdict::Absent => error,
+            _ => return Ok(()),
+        };
 
-        match synced {
-            Err(error) if error.verdict() == Verdict::Absent => Ok(()),
-            synced => self.fence_on(synced.map_err(Error::from)),
+        // No replay can rebuild the snapshot of the first segment. The lock keeps a deletion from making it the first.
+        let is_first = self.segments().as_slice().first().is_some_and(|first| offset <= first.base_offset());
+        let needs = self.needs.lock();
+        if !is_first && needs.snapshot != Some(offset) {
+            discard_unsaved(&*self.backend, &path, &error);
         }
+        self.fence_on(Err(error.into()))
     }
 
     pub(crate) fn remove_stray_snapshots(&self, writer: &mut Writer, bases: &BTreeSet<Offset>) -> Result<()> {

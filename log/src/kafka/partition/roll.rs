@@ -21,7 +21,7 @@ impl Log {
     /// Seals the active segment, starts a new one and returns its base offset.
     ///
     /// The base offset is the log end offset or `expected`, whichever is higher. An empty active segment with
-    /// the same base offset is replaced. The flush of the sealed segment is submitted to the log's scheduler.
+    /// the same base offset stays, and a replica replaces it. The flush of the sealed segment is submitted to the log's scheduler.
     ///
     /// # Errors
     /// [`Error::Roll`] if a non-empty segment already has the new base offset, or the active segment starts
@@ -100,6 +100,11 @@ impl Inner {
         }
 
         let active = self.active()?;
+        // A power loss during the replacement would leave the snapshot of the producers without its segment.
+        if self.mode == Mode::Unreplicated && active.base_offset() == base && active.size() == 0 {
+            return Ok(base);
+        }
+
         let segments = self.segments();
         let sealed_size = active.size();
         let (sealed_base, truncations) = (active.base_offset(), active.truncations());

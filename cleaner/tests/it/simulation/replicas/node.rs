@@ -304,9 +304,9 @@ impl Node {
         }
     }
 
-    /// Returns the known failure whose cause this machine has met.
+    /// Returns the known failure whose cause this machine has met. A node without replicas has none.
     pub(super) fn expected_failure(&self) -> Option<Expected> {
-        self.causes.lock().unwrap().found
+        self.causes.lock().unwrap().found.filter(|_| self.setup.is_replicated)
     }
 
     pub(super) fn has_fault(&self) -> bool {
