@@ -7,6 +7,8 @@ mod scratch;
 mod steps;
 mod tombstones;
 
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,6 +17,7 @@ use kseg_cleaner::{Cleaner, CleanerOptions, Manager, ManagerOptions, NullKey};
 use kseg_io_backends::Backend;
 use kseg_log::{ConfigSources, SystemClock, TopicPartition};
 
+use crate::groups::{Slowest, slowest_consumers};
 use crate::config::SourceArgs;
 use crate::data_dir::DataDir;
 use crate::error::{Error, Result};
@@ -160,7 +163,7 @@ pub(crate) fn run(args: &CleanArgs) -> Result<bool> {
             "--set cleanup.policy would apply to every topic: name the partitions to clean".to_owned(),
         ));
     }
-    let work = CleanCommand { mode, common, sources, cleaning, roll, rate };
+    let work = CleanCommand { mode, common, sources, cleaning, roll, rate, slowest: OnceLock::new() };
     let stop = StopSignal::listen().map_err(|error| Error::io(&common.dir, "listen for signals", error))?;
     let done = if mode == Mode::Run { run::run(&work, &stop) } else { dry_run::run(&work, &stop) }?;
     if let Some(signal) = stop.received() {
@@ -184,9 +187,20 @@ struct CleanCommand<'a> {
     cleaning: Option<&'a Cleaning>,
     roll: bool,
     rate: Option<f64>,
+    /// Read at its first use, so that a run has the directory's lock by then.
+    slowest: OnceLock<BTreeMap<TopicPartition, Slowest>>,
 }
 
 impl CleanCommand<'_> {
+    /// Returns the consumer for which a store keeps the tombstones of `partition`.
+    fn slowest_consumer(&self, partition: &TopicPartition) -> Result<Option<&Slowest>> {
+        if self.slowest.get().is_none() {
+            let read = slowest_consumers(&self.common.dir)?;
+            self.slowest.get_or_init(|| read);
+        }
+        Ok(self.slowest.get().and_then(|slowest| slowest.get(partition)))
+    }
+
     fn all(&self) -> bool {
         self.cleaning.is_some_and(|cleaning| cleaning.all)
     }

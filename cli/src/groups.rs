@@ -22,6 +22,7 @@ use replay::{Commits, Key, Replay};
 use report::{Row, lag_of};
 use reset::ResetArgs;
 use roster::GroupType;
+pub(crate) use store::{Slowest, slowest_consumers};
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const SHARE_TOPIC: &str = "__share_group_state";

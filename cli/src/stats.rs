@@ -6,20 +6,23 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use kseg_format::internal_topics::InternalTopic;
-use kseg_format::{Codec, Timestamp};
+use kseg_format::{Codec, Offset, Timestamp, TopicPartition};
 use kseg_io_backends::StdBackend;
 use kseg_log::file_scan;
 
 use crate::compat::Json;
 use crate::error::Result;
+use crate::groups::slowest_consumers;
 use crate::rows::{Cell, Rows};
 use crate::source::{Located, Scan, Selection};
+use crate::target::Target;
 use crate::ui;
 use top_keys::{Counter, TopKeys};
 
 /// Shows record counts, batch sizes, codecs, index density and the most frequent keys.
 ///
 /// Sizes and codecs are also shown for each topic. Keys of __consumer_offsets and __transaction_state are decoded.
+/// In a store, compaction keeps the tombstones that a consumer has yet to read. The slowest such consumer of each partition is shown.
 ///
 /// Reads every record from the log start offset on, including those of aborted transactions. Key counts are exact up to
 /// --max-keys distinct keys. Beyond that they are marked as approximate: the true count is between RECORDS and AT_MOST.
@@ -89,6 +92,8 @@ struct Stats {
     sizes: BTreeMap<u64, Volume>,
     null_keys: u64,
     tombstones: u64,
+    /// The position of the slowest consumer of the current partition, and the number of tombstones from there on.
+    unread_tombstones: Option<(Offset, u64)>,
     control_records: u64,
     min_ts: Option<Timestamp>,
     max_ts: Option<Timestamp>,
@@ -116,7 +121,11 @@ impl Stats {
             payload += record.headers().map(|header| header.key.len() + len(header.value)).sum::<usize>();
             self.min_ts = self.min_ts.into_iter().chain(record.timestamp()).min();
             self.max_ts = self.max_ts.max(record.timestamp());
-            self.tombstones += u64::from(record.key().is_some() && record.value().is_none());
+            let is_tombstone = record.key().is_some() && record.value().is_none();
+            self.tombstones += u64::from(is_tombstone);
+            if let Some((position, count)) = &mut self.unread_tombstones {
+                *count += u64::from(is_tombstone && record.offset() >= *position);
+            }
             match record.key() {
                 Some(bytes) => key(bytes),
                 None => self.null_keys += 1,
@@ -205,6 +214,8 @@ pub(crate) fn run(args: &StatsArgs) -> Result<bool> {
     let mut scan = Scan::new(ui::progress_bytes("reading", 0));
     let (mut stats, mut keys, mut scratch) = (Stats::default(), TopKeys::new(args.max_keys), Vec::new());
     let mut topics: BTreeMap<&str, Volumes> = BTreeMap::new();
+    let slowest = scan.check(slowest_consumers(Target::resolve(&args.selection.path)?.data_dir()))?;
+    let mut holders = Vec::new();
     for source in &sources {
         let Some(mut reader) = scan.open(source)? else { continue };
         for segment in file_scan::segments(&reader) {
@@ -214,6 +225,9 @@ pub(crate) fn run(args: &StatsArgs) -> Result<bool> {
 
         let topic = topics.entry(source.partition.topic()).or_default();
         let internal = InternalTopic::from_name(source.partition.topic());
+        let id = source.partition.number().map(|number| TopicPartition::new(source.partition.topic(), number));
+        let holder = id.and_then(|id| slowest.as_ref()?.get_key_value(&id));
+        stats.unread_tombstones = holder.map(|(_, slowest)| (slowest.position, 0));
         scan.batches(source, &mut reader, |found| {
             stats.add(topic, found, &mut scratch, |key| {
                 if args.top > 0 {
@@ -222,11 +236,17 @@ pub(crate) fn run(args: &StatsArgs) -> Result<bool> {
             })?;
             Ok(true)
         })?;
+        holders.extend(holder.zip(stats.unread_tombstones.map(|(_, count)| count).filter(|&count| count > 0)));
     }
     let mut rows = Rows::new(args.selection.json, &scan.bar);
     stats.print(&mut rows)?;
     if rows.is_json() || topics.len() > 1 {
         print_topics(&mut rows, &topics)?;
+    }
+    for ((partition, slowest), count) in holders {
+        let partition = partition.to_string();
+        let names = [("partition", Cell::Text(&partition)), ("consumer", Cell::Text(&slowest.consumer))];
+        rows.push("unread", &[&names[..], &[("unread_tombstones", Cell::Count(count))]].concat())?;
     }
     for counter in keys.ranked().into_iter().take(args.top) {
         print_key(&mut rows, counter, keys.error > 0)?;

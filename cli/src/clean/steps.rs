@@ -91,6 +91,9 @@ pub(super) fn prepare(work: &CleanCommand<'_>, data: &DataDir, log: &Log, out: &
     if exclusion(data, log.partition()).is_some() {
         return Ok(());
     }
+    if log.config().cleanup_policy.compact {
+        log.keep_tombstones_from(work.slowest_consumer(log.partition())?.map(|slowest| slowest.position));
+    }
     if data.commit(log) {
         report(Kind::Maintenance, format!("raised the high watermark from {committed} to {end}"));
     }

@@ -18,6 +18,8 @@ use crate::time;
 struct Tombstones {
     expired: u64,
     waiting: u64,
+    /// The number that a consumer of the store has yet to read.
+    unread: u64,
     /// The time at which all of them have expired.
     last_expiry_ms: i64,
     /// The number that compaction has not reached. The older values of their keys are still stored.
@@ -55,6 +57,19 @@ pub(super) fn purge(
         let before = std::mem::replace(&mut found, count(log, clean_end, end, now)?).expired;
         let message = format!("purged {} expired tombstones", before.saturating_sub(found.expired));
         out.change(Change::new(Kind::Maintenance, log.dir(), message));
+    }
+    if found.unread > 0
+        && let Some(slowest) = work.slowest_consumer(log.partition())?
+    {
+        let message = format!(
+            "{} tombstones stay, because the consumer {:?} has only read up to offset {}",
+            found.unread, slowest.consumer, slowest.position
+        );
+        if work.erases() {
+            out.error(log.partition(), message);
+        } else {
+            out.change(Change::new(Kind::Warning, log.dir(), message));
+        }
     }
     let mut warn = |message| out.change(Change::new(Kind::Warning, log.dir(), message));
     if found.expired > 0 {
@@ -123,6 +138,9 @@ fn count(log: &Log, clean_end: Offset, end: Offset, now: Timestamp) -> Result<To
                     _ if record.offset() >= clean_end => {
                         found.uncompacted += 1;
                         found.last_uncompacted = record.offset();
+                    }
+                    _ if log.tombstones_kept_from().is_some_and(|from| record.offset() >= from) => {
+                        found.unread += 1;
                     }
                     None => {}
                     Some(expiry) if expiry <= now => found.expired += 1,

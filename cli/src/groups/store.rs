@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::{MetaProperties, TopicPartition};
+use kseg_format::{MetaProperties, Offset, TopicPartition};
 use kseg_io_backends::StdBackend;
 use kseg_log::file_scan::image::DirSnapshot;
 use kseg_store::archive_parts::{Directory, POSITIONS_TOPIC, Source as _};
@@ -42,6 +42,29 @@ pub(super) fn positions(dir: &Path) -> Result<BTreeMap<Key, i64>> {
         }
     }
     Ok(positions)
+}
+
+/// The consumer of a partition with the lowest saved position. Compaction keeps the tombstones that it has yet to read.
+#[derive(Debug)]
+pub(crate) struct Slowest {
+    pub(crate) consumer: String,
+    pub(crate) position: Offset,
+}
+
+/// Returns the slowest consumer of each partition that has one. Only a store has any.
+pub(crate) fn slowest_consumers(dir: &Path) -> Result<BTreeMap<TopicPartition, Slowest>> {
+    let mut slowest = BTreeMap::<TopicPartition, Slowest>::new();
+    if !is_store(dir) {
+        return Ok(slowest);
+    }
+
+    for ((consumer, partition), position) in positions(dir)? {
+        let position = Offset::new(position);
+        if slowest.get(&partition).is_none_or(|other| position < other.position) {
+            slowest.insert(partition, Slowest { consumer, position });
+        }
+    }
+    Ok(slowest)
 }
 
 /// Returns the offsets of a partition, including those that are only in its archive. Fails if it has lost records.

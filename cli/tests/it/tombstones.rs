@@ -101,3 +101,29 @@ fn erasing_fails_for_a_log_that_is_not_compacted() {
         }
     }
 }
+
+#[test]
+fn the_tool_keeps_a_tombstone_that_a_consumer_has_yet_to_read() {
+    let f = Fixture::new();
+    let store = Store::open(f.path("d")).unwrap();
+    let config = TopicConfig::new().compacted(true).set("delete.retention.ms", 0);
+    let users = store.topic_with("users", config).unwrap().partition(0).unwrap();
+    users.append(Record::new("profile").key("ann")).unwrap();
+    users.append(Record::tombstone("ann")).unwrap();
+    users.append(Record::new("profile").key("bob")).unwrap().wait().unwrap();
+    users.save_position("cache", 1).unwrap();
+    store.close().unwrap();
+    let purge = "clean run d users-0 --all --roll --purge-tombstones --write";
+
+    for _ in 0..2 {
+        assert_has(&f.run(purge, "", 1).err, "the consumer \"cache\" has only read up to offset 1");
+    }
+    assert_has(&f.ok("stats d --json").out, r#""consumer":"cache","unread_tombstones":1"#);
+    assert_eq!(f.count("users-0"), 2);
+
+    let store = Store::open(f.path("d")).unwrap();
+    store.topic("users").unwrap().partition(0).unwrap().save_position("cache", 2).unwrap();
+    store.close().unwrap();
+    f.ok(purge);
+    assert_eq!(f.count("users-0"), 1);
+}
