@@ -58,7 +58,7 @@ fn a_purged_batch_before_the_active_segment_is_no_loss_to_a_store() {
 
     fixture.ok("clean run d --purge-tombstones --write");
     let first = fixture.path("d/t-0/00000000000000000000.log");
-    assert_eq!(first.metadata().unwrap().len(), 70, "one batch remains");
+    assert_eq!(first.metadata().unwrap().len(), 70 + 61, "one batch remains, and an empty one");
     copy();
     fixture.ok(&format!("archive restore {url} restored"));
 
@@ -108,8 +108,8 @@ fn the_tool_keeps_a_tombstone_that_a_consumer_has_yet_to_read() {
     let store = Store::open(f.path("d")).unwrap();
     let config = TopicConfig::new().compacted(true).set("delete.retention.ms", 0);
     let users = store.topic_with("users", config).unwrap().partition(0).unwrap();
-    users.append(Record::new("profile").key("ann")).unwrap();
-    users.append(Record::tombstone("ann")).unwrap();
+    users.append(Record::new("profile").key("ann")).unwrap().wait().unwrap();
+    users.append(Record::tombstone("ann")).unwrap().wait().unwrap();
     users.append(Record::new("profile").key("bob")).unwrap().wait().unwrap();
     users.save_position("cache", 1).unwrap();
     store.close().unwrap();

@@ -362,7 +362,7 @@ fn a_tombstone_stays_until_every_saved_position_has_passed_it() {
     };
     let holder = || store.stats().partitions[0].tombstones_kept_for.clone();
 
-    users.append(Record::new("profile").key("ann")).unwrap();
+    users.append(Record::new("profile").key("ann")).unwrap().wait().unwrap();
     users.append(Record::tombstone("ann")).unwrap().wait().unwrap();
     users.save_position("cache", 1).unwrap();
     users.save_position("mailer", 2).unwrap();
