@@ -8,19 +8,19 @@ mod steps;
 mod tombstones;
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::OnceLock;
 
 use clap::{Args, Subcommand};
 use kseg_cleaner::{Cleaner, CleanerOptions, Manager, ManagerOptions, NullKey};
 use kseg_io_backends::Backend;
 use kseg_log::{ConfigSources, SystemClock, TopicPartition};
 
-use crate::groups::{Slowest, slowest_consumers};
 use crate::config::SourceArgs;
 use crate::data_dir::DataDir;
 use crate::error::{Error, Result};
+use crate::groups::{Slowest, slowest_consumers};
 use crate::signal::StopSignal;
 use output::Output;
 

@@ -225,7 +225,8 @@ pub(crate) fn run(args: &StatsArgs) -> Result<bool> {
 
         let topic = topics.entry(source.partition.topic()).or_default();
         let internal = InternalTopic::from_name(source.partition.topic());
-        let id = source.partition.number().map(|number| TopicPartition::new(source.partition.topic(), number));
+        let id =
+            source.partition.number().map(|number| TopicPartition::new(source.partition.topic(), number));
         let holder = id.and_then(|id| slowest.as_ref()?.get_key_value(&id));
         stats.unread_tombstones = holder.map(|(_, slowest)| (slowest.position, 0));
         scan.batches(source, &mut reader, |found| {
@@ -236,7 +237,8 @@ pub(crate) fn run(args: &StatsArgs) -> Result<bool> {
             })?;
             Ok(true)
         })?;
-        holders.extend(holder.zip(stats.unread_tombstones.map(|(_, count)| count).filter(|&count| count > 0)));
+        holders
+            .extend(holder.zip(stats.unread_tombstones.map(|(_, count)| count).filter(|&count| count > 0)));
     }
     let mut rows = Rows::new(args.selection.json, &scan.bar);
     stats.print(&mut rows)?;

@@ -93,11 +93,15 @@ fn run(seed: u64, kind: Kind) {
         });
         threads.into_iter().for_each(|thread| thread.join().unwrap());
 
+        let acknowledged = model.lock().durable();
         life.end(&mut model.lock());
+        let start = life.log.log_start_offset();
         drop(life);
         repairs::check(&disk, kind);
         if !kind.is_replica {
-            losses::check(&disk, kind, model.lock().durable());
+            // A fault can fail a sync after its records have become durable, and before it has recorded that.
+            let end = if has_fault { acknowledged } else { model.lock().durable() };
+            losses::check(&disk, kind, start.min(end)..end);
         }
 
         if has_fault || below(2) == 0 {

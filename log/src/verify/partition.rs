@@ -220,10 +220,15 @@ impl<'a> Partition<'a> {
             .then_some(claimed.offsets.end.get())
     }
 
-    /// Returns whether a standalone log that makes no gaps has reached `end` after its last sync.
+    /// Returns whether a log that makes no gaps has reached `end` after the last sync that it has recorded.
     fn has_passed_claim(&self, end: i64) -> bool {
         let stored = Checkpoint::read_current(self.backend, self.dir).ok().flatten();
-        stored.is_some_and(|stored| stored.complete_from.is_some() && end > stored.recovery_point.get())
+        let of_log =
+            stored.filter(|stored| stored.complete_from.is_some()).map(|stored| stored.recovery_point);
+
+        let claim = self.key.as_ref().and_then(|key| self.directory.snapshot.recorded_claim(key));
+        let of_dir = claim.filter(|claim| claim.segments.is_some()).map(|claim| claim.offsets.end);
+        of_log.or(of_dir).is_some_and(|claimed| end > claimed.get())
     }
 
     /// Reports the loss of the snapshot that knows the producers of deleted segments.

@@ -1,5 +1,6 @@
 //! Damages or removes a file in a copy of what a killed process has left, and requires all synced records or an error.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,8 +13,8 @@ use super::{Kind, Life, below};
 
 const SECTOR: usize = 512;
 
-/// Compares a damaged copy with an intact one. The records below `durable` were synced.
-pub(super) fn check(disk: &PowerLoss, kind: Kind, durable: Offset) {
+/// Compares a damaged copy with an intact one. The records in `durable` were synced, and not deleted.
+pub(super) fn check(disk: &PowerLoss, kind: Kind, durable: Range<Offset>) {
     let damaged = Arc::new(disk.after(Loss::Nothing));
     let Some(path) = choose_file(&damaged, kind) else { return };
     damage(&damaged, &path);
@@ -31,7 +32,7 @@ pub(super) fn check(disk: &PowerLoss, kind: Kind, durable: Offset) {
         }
     };
 
-    for (offset, record) in expected.range(..durable) {
+    for (offset, record) in expected.range(durable) {
         let is_replaced = found.range(offset.next()..).any(|(_, later)| later.key == record.key);
         // A file that is lost can decide whether an interrupted compaction is finished.
         let is_compacted =
