@@ -8,6 +8,7 @@ pub(crate) mod offline_replay;
 pub(super) mod open;
 pub(crate) mod replay;
 mod resume;
+pub(crate) mod takeover;
 mod unreplicated;
 
 use std::collections::BTreeSet;

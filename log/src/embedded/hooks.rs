@@ -19,6 +19,7 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 use kseg_segment::{Finished, Segment};
 
+pub(crate) use super::dir::takeover::Takeover;
 use super::dir_shared::resume::Key;
 use super::partition::membership::Gate;
 use super::partition::resume::UnsyncedPoint;
@@ -176,8 +177,14 @@ pub(crate) fn has_claims(log: &Inner) -> bool {
 }
 
 /// Returns whether a directory's manifest has claims about its logs.
-pub(crate) fn has_manifest(dir: &DirShared) -> bool {
+fn has_manifest(dir: &DirShared) -> bool {
     dir.store.manifest.is_store()
+}
+
+/// Returns whether a directory's manifest lists the segments of `partition`.
+pub(crate) fn claims_segments(dir: &DirShared, partition: &TopicPartition) -> bool {
+    let is_listed = |claim: &PartitionClaim| claim.segments.is_some();
+    dir.store.manifest.read(|manifest| manifest.partitions.get(partition).is_some_and(is_listed))
 }
 
 /// Returns the segments that the log must have, if they are known.

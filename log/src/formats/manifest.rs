@@ -429,14 +429,14 @@ impl Manifest {
         self.apply(Change::Journal(None));
     }
 
-    /// Drops the claims that another writer may have made false. `topics` are those that it has left.
+    /// Drops the claims that another writer may have made false. Its `topics` keep their unresolved losses.
     ///
     /// The claim to the journal stays, because a broker does not remove those files.
-    pub(crate) fn drop_claims(&mut self, topics: &Topics) {
+    pub(crate) fn drop_claims(&mut self, topics: Option<&Topics>) {
         self.outdated_topics = None;
         self.unresolved.retain(|partition, _| {
-            let id = topics.0.get(&partition.topic).map(|topic| topic.id);
-            id.is_some() && id == self.topics.get(&partition.topic).map(TopicClaim::id)
+            let claimed_id = self.topics.get(&partition.topic).map(TopicClaim::id);
+            topics.is_some_and(|topics| topics.0.get(&partition.topic).map(|topic| topic.id) == claimed_id)
         });
         self.partitions.retain(|partition, _| self.unresolved.contains_key(partition));
 

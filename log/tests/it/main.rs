@@ -17,6 +17,7 @@ mod engines;
 mod evidence;
 mod faults;
 mod full_disk;
+mod handover;
 mod image;
 mod io_order;
 mod known_config;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition};
-use kseg_io_backends::Backend;
+use kseg_io_backends::{Backend, Kind};
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use crate::embedded::dir_shared::resume::ClosedLog;
@@ -16,6 +16,7 @@ use crate::inspect::read_only::losses::{self, Loss, LossKind, REMEDY};
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::ConfigResolver;
 use crate::kafka::dir::{DirInner, LogDir};
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::OnGap;
 use crate::kafka::partition::Log;
 use crate::own_files::{MANIFEST, OLD_RESUME_POINTS};
@@ -115,11 +116,23 @@ impl DirInner {
             return Ok(());
         }
 
+        // A store creates each topic before its logs. Other writers can have logs without any topic.
+        if !config.change_log.has_topics_file()
+            && (self.shared.settings.recovery_mode().role != Mode::Store || self.has_folders()?)
+        {
+            config.change_log.create_topics_file(backend, &self.path, &config.topics)?;
+        }
+
         match manifest.seal() {
             Some(sequence) => config.change_log.seal(backend, &self.path, sequence),
             // Any later sync can store the manifest, before a checkpoint seals it.
             None => config.change_log.ensure_exists(backend, &self.path),
         }
+    }
+
+    fn has_folders(&self) -> Result<bool> {
+        let entries = self.options.backend.names().list_names(&self.path)?;
+        Ok(entries.iter().any(|entry| entry.kind == Kind::Dir))
     }
 
     /// Durably withdraws the claim to a topic's entry before that entry changes.

@@ -243,6 +243,11 @@ impl DirSnapshot {
         rules::valid_topics(&self.files)
     }
 
+    /// Returns the state of `kseg-topics.changes`.
+    pub(crate) fn change_log(&self) -> Result<ChangeLog> {
+        Ok(self.files.topics()?.1.clone())
+    }
+
     /// Returns the entries of one of Kafka's checkpoints of offsets. A missing file has none.
     pub fn checkpoint(&self, name: &str) -> Result<&BTreeMap<TopicPartition, Offset>> {
         self.files.checkpoint(name)

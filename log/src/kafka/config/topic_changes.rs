@@ -180,12 +180,12 @@ impl ChangeLog {
 
     /// Returns whether the file exists without a valid line, in place of a seal.
     fn is_placeholder(&self) -> bool {
-        self.exists && self.len == 0 && self.listed > 0 && !self.in_doubt
+        self.exists && self.len == 0 && self.has_topics_file && !self.in_doubt
     }
 
-    /// Durably creates an empty file if there is none, unless the disk refuses that or there is no topic.
+    /// Durably creates an empty file if there is none, unless the disk refuses that or there is no `kseg-topics.json`.
     pub(crate) fn ensure_exists(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
-        if self.exists || self.listed == 0 {
+        if self.exists || !self.has_topics_file {
             return Ok(());
         }
 
@@ -213,18 +213,37 @@ impl ChangeLog {
     }
 
     /// Returns whether the file has a seal and no other line.
-    pub(super) fn has_only_seal(&self) -> bool {
+    pub(crate) fn has_only_seal(&self) -> bool {
         self.seal.is_some() && self.lines == 1
     }
 
-    /// Durably adds a seal, unless the disk is full or there is no topic. Earlier releases require `kseg-topics.json` next
-    /// to this file.
+    pub(crate) fn has_topics_file(&self) -> bool {
+        self.has_topics_file
+    }
+
+    /// Durably creates `kseg-topics.json`, which a seal needs, unless the disk is full.
+    pub(crate) fn create_topics_file(
+        &mut self,
+        backend: &dyn Backend,
+        dir: &Path,
+        topics: &Topics,
+    ) -> Result<()> {
+        debug_assert!(!self.has_topics_file, "the file would lack the logged changes");
+        match topics.write(backend, dir) {
+            Err(error) if is_full(&error) => return Ok(()),
+            written => self.checksum = written?,
+        }
+        self.has_topics_file = true;
+        Ok(())
+    }
+
+    /// Durably adds a seal, unless the disk is full or there is no `kseg-topics.json`.
     pub(crate) fn seal(&mut self, backend: &dyn Backend, dir: &Path, sequence: u64) -> Result<()> {
         self.append_with_identity(backend, dir, Some(sequence))
     }
 
     fn append_with_identity(&mut self, backend: &dyn Backend, dir: &Path, seal: Option<u64>) -> Result<()> {
-        if self.listed == 0 || self.in_doubt {
+        if !self.has_topics_file || self.in_doubt {
             return Ok(());
         }
 
@@ -353,7 +372,7 @@ impl ChangeLog {
             checksum: self.checksum,
             ..ChangeLog::default()
         };
-        if let (Some(sequence), Some(identity), 1..) = (seal, self.identity, empty.listed) {
+        if let (Some(sequence), Some(identity)) = (seal, self.identity) {
             // A copy of the running store must find the identity at any moment.
             let lines = [number_line(SEAL, sequence), number_line(IDENTITY, identity)].concat();
             match backend.names().replace(&dir.join(TOPIC_CHANGES), &lines) {
@@ -368,7 +387,7 @@ impl ChangeLog {
             }
         }
 
-        let keeps_file = self.exists && empty.listed > 0 && !self.is_removable;
+        let keeps_file = self.exists && !self.is_removable;
         if keeps_file {
             write_empty(backend, dir)?;
         } else if self.exists {

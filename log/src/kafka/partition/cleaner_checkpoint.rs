@@ -1,12 +1,13 @@
-//! A log's own entry in the `cleaner-offset-checkpoint` next to its folder.
+//! A log's own entries in Kafka's checkpoints next to its folder.
 //!
-//! The entry explains gaps to readers. A Kafka broker also trusts it, so a truncation must lower it.
+//! The one in `cleaner-offset-checkpoint` explains gaps to readers. A Kafka broker and the tool trust all of them, so a truncation
+//! must lower them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, RECOVERY_POINTS};
 use kseg_format::{Offset, print_offsets};
 
 use crate::error::Result;
@@ -35,8 +36,9 @@ pub fn with_cleaner_checkpoint<T>(dir: &Path, change: impl FnOnce() -> T) -> T {
 
 impl Inner {
     /// Replaces the log's entry with the result of `change`, if that is another offset.
-    pub(super) fn change_cleaner_checkpoint(
+    pub(super) fn change_parent_checkpoint(
         &self,
+        name: &str,
         change: impl FnOnce(Option<Offset>) -> Option<Offset>,
     ) -> Result<()> {
         // The entry does not belong to a future or stray copy of the partition.
@@ -45,7 +47,7 @@ impl Inner {
         let names = self.backend.names();
 
         with_cleaner_checkpoint(parent, || {
-            let mut file = OffsetCheckpoint::new(parent.join(CLEANER_OFFSETS));
+            let mut file = OffsetCheckpoint::new(parent.join(name));
             let mut offsets = file.read(names)?;
             let stored = offsets.get(&self.partition).copied();
             let Some(offset) = change(stored).filter(|&offset| Some(offset) != stored) else { return Ok(()) };
@@ -64,6 +66,17 @@ impl Inner {
         })
     }
 
+    /// Lowers the entries that a data directory has left for a log that is now standalone, and is being truncated to `end`.
+    pub(super) fn lower_parent_checkpoints(&self, end: Offset) -> Result<()> {
+        if self.shared.is_some() || self.checkpoint.is_none() {
+            return Ok(());
+        }
+        for name in [RECOVERY_POINTS, HIGH_WATERMARKS] {
+            self.change_parent_checkpoint(name, |stored| stored.min(Some(end)))?;
+        }
+        Ok(())
+    }
+
     fn name_checksum(&self) -> u32 {
         crc32c::crc32c(self.partition.to_string().as_bytes())
     }
@@ -77,7 +90,7 @@ impl Inner {
 
     /// Lowers the entry to `offset`, if there is one.
     pub(super) fn reset_cleaner_checkpoint(&self, offset: Offset) {
-        let lowered = self.change_cleaner_checkpoint(|stored| stored.min(Some(offset)));
+        let lowered = self.change_parent_checkpoint(CLEANER_OFFSETS, |stored| stored.min(Some(offset)));
         self.background_errors.note("cleaner-checkpoint", lowered);
     }
 }

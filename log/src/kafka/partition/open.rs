@@ -252,13 +252,18 @@ impl Log {
             None => lock_parent(dir, &mut options).map(|(lock, removals)| (Some(lock), removals))?,
         };
         prepare_folder(&*options.backend, dir, owner)?;
+        let takeover = match dir.parent().filter(|_| owner == Owner::Log && mode.protect_durable) {
+            Some(parent) => hooks::Takeover::begin(&*options.backend, parent, &partition)?,
+            None => None,
+        };
 
         let mut report = LoadReport::default();
         let start_file = StartFile::read(&*options.backend, dir)?;
         let is_start_unsynced = !options.clean && start_file.offset() > Some(options.log_start_offset);
         options.log_start_offset = options.log_start_offset.max(start_file.offset().unwrap_or(Offset::ZERO));
+        let durable_end = takeover.as_ref().map_or(Offset::ZERO, |takeover| takeover.durable_end);
         let (checkpoint, record_size_max, settings) =
-            apply_stored(dir, &partition, owner, &mut options, &mut report)?;
+            apply_stored(dir, &partition, owner, durable_end, &mut options, &mut report)?;
         let is_damage = shared.as_ref().is_some_and(|dir| dir.settings.rules.invalid_epochs_are_damage);
         let epochs = read_epochs(&*options.backend, dir).map_err(|error| match error {
             Error::InvalidArgument { what } if is_damage => {
@@ -310,6 +315,9 @@ impl Log {
         }
         hooks::after_load(&mut log, mode).inspect_err(|_| log.abandon())?;
         log.save_settings().inspect_err(|_| log.abandon())?;
+        if let Some(takeover) = takeover {
+            takeover.finish(&*log.inner.reader_backend).inspect_err(|_| log.abandon())?;
+        }
         log.inner.active()?.suspend();
         log.inner.expire_producers_every(producer_expiration_check_ms);
         log.inner.start_flush_timer();
@@ -376,6 +384,7 @@ fn apply_stored(
     dir: &Path,
     partition: &TopicPartition,
     owner: Owner,
+    durable_end: Offset,
     options: &mut OpenOptions,
     report: &mut LoadReport,
 ) -> Result<(Option<Checkpoint>, usize, Option<FolderSettings>)> {
@@ -388,7 +397,7 @@ fn apply_stored(
             (options.config, record_size_max, settings) =
                 (single.config, single.record_size_max, single.settings);
             checkpoint::remove_parent_marker(&*options.backend, dir, report)?;
-            Some(Checkpoint::load(dir, partition, options)?)
+            Some(Checkpoint::load(dir, partition, durable_end, options)?)
         }
         Owner::DataDir => Checkpoint::adopt(dir, options)?,
         Owner::Caller => {
@@ -435,10 +444,10 @@ impl Inner {
         let LockedFolder { partition, start_file, checkpoint, record_size_max, epochs, claim, lock } = folder;
         let zero =
             Mark { offset: Offset::ZERO, place: Some(LogPosition { segment: Offset::ZERO, position: 0 }) };
-        // A data directory continues the evidence of a standalone log, but does not start it.
+        // A data directory continues the evidence of a standalone log until its manifest has a claim, but does not start it.
         let keeps_evidence = mode.protect_durable
             && checkpoint.is_some_and(|stored| match shared.as_deref() {
-                Some(dir) => stored.complete_from.is_some() && !hooks::has_manifest(dir),
+                Some(dir) => stored.complete_from.is_some() && !hooks::claims_segments(dir, &partition),
                 None => true,
             });
         // A removal uses the lease too, so it must not run inside a call of the lease.

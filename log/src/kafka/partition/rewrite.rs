@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use kseg_format::Offset;
+use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use kseg_segment::{Finished, Replacement, Suffix};
 
 use crate::embedded::hooks;
@@ -119,7 +120,7 @@ impl<'l> Rewrite<'l> {
         if log.writer.lock().cuts != self.cuts {
             return Ok(());
         }
-        log.change_cleaner_checkpoint(|stored| stored.max(Some(end)))
+        log.change_parent_checkpoint(CLEANER_OFFSETS, |stored| stored.max(Some(end)))
     }
 
     /// Makes the sealed records below `end` durable. The recovery point stays, as it does when Kafka compacts.

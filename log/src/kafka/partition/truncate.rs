@@ -393,6 +393,7 @@ impl Inner {
         end: Offset,
         delayed: &[Offset],
     ) -> Result<()> {
+        self.lower_parent_checkpoints(end)?;
         self.checkpoint_before_truncation(end)?;
 
         if writer.producers.latest_snapshot() <= Some(end) {

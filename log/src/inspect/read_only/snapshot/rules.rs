@@ -58,7 +58,7 @@ pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {
     if was_store && !stored.is_sealed {
         let manifest = Arc::make_mut(&mut stored.manifest);
         let keeps_losses = is_store && is_current && !manifest.unresolved.is_empty();
-        manifest.drop_claims(if keeps_losses { valid_topics(&files)? } else { &NO_TOPICS });
+        manifest.drop_claims(if keeps_losses { Some(valid_topics(&files)?) } else { None });
         manifest.is_store = is_store;
         if !is_store || !is_current {
             manifest.drop_journal();

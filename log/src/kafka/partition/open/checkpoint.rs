@@ -116,7 +116,13 @@ impl Checkpoint {
         dir: &Path,
         last_segment: Option<(Offset, u64)>,
     ) -> Result<()> {
-        let has_grown = self.closed_at.is_some() && last_segment > self.closed_at;
+        let has_grown = match self.closed_at.zip(last_segment) {
+            Some(((base, size), (last, last_size))) if last == base && last_size > size => {
+                has_batch_at(backend, dir, base, size)?
+            }
+            Some((closed, last)) => last > closed,
+            None => false,
+        };
         if has_grown || backend.names().stat(&dir.with_file_name(MetaProperties::FILE_NAME))?.is_some() {
             self.complete_from = None;
         }
@@ -174,16 +180,19 @@ impl Checkpoint {
     }
 
     /// Completes `options` for a standalone log. A clean shutdown is only assumed if the checkpoint confirms it.
+    ///
+    /// A manifest next to the folder has shown that the records below `durable_end` were durable.
     pub(super) fn load(
         dir: &Path,
         partition: &TopicPartition,
+        durable_end: Offset,
         options: &mut OpenOptions,
     ) -> Result<Checkpoint> {
         let names = options.backend.names();
         let stored = Checkpoint::read(&*options.backend, dir)?;
         let last_segment = files_of(&*options.backend, dir, FileKind::Log)?.pop();
 
-        let checkpoint = match (stored, last_segment) {
+        let mut checkpoint = match (stored, last_segment) {
             (Some(mut stored), _) => {
                 stored.drop_outdated_claim(&*options.backend, dir, last_segment)?;
                 stored
@@ -203,6 +212,8 @@ impl Checkpoint {
                 }
             }
         };
+        checkpoint.recovery_point = checkpoint.recovery_point.max(durable_end);
+
         options.log_start_offset = options.log_start_offset.max(checkpoint.log_start);
         if options.clean && options.recovery_point == Offset::ZERO {
             options.recovery_point = checkpoint.recovery_point;
@@ -221,6 +232,13 @@ impl Checkpoint {
             }
         }))
     }
+}
+
+/// Returns whether the segment at `base` has a whole batch at `position`.
+fn has_batch_at(backend: &dyn Backend, dir: &Path, base: Offset, position: u64) -> Result<bool> {
+    let file = backend.open(&dir.join(file_name(base, FileKind::Log, Suffix::None)), OpenHow::Read)?;
+    let mut batches = BatchReader::new(&*file, position, file.len()?);
+    Ok(matches!(batches.next(), Ok(Some(_))))
 }
 
 /// Returns whether the intact batches of the segment at `base` skip offsets. A damaged base offset also makes them overlap.
