@@ -436,7 +436,10 @@ impl Inner {
         for sealed in old {
             let base = sealed.base_offset();
             let same = segments.get(base).is_some_and(|s| Arc::ptr_eq(s, &sealed.segment));
-            let uncut = sealed.cuts == writer.cuts && sealed.segment.size() == sealed.size;
+            // An exact truncation relies on the batch that it has read.
+            let uncut = sealed.cuts == writer.cuts
+                && writer.exclusive.is_none_or(|owner| owner == crate::sync::current().id())
+                && sealed.segment.size() == sealed.size;
             if same && uncut {
                 there.push(sealed.segment.clone());
             } else if same || !uncut || segments.get(base).is_some() || sealed.end > log_start {

@@ -19,12 +19,12 @@ use crate::kafka::partition::read::Isolation;
 use crate::own_files;
 use crate::sync::current;
 
-/// A guard that keeps other threads from moving the ends of a log between the steps.
+/// A guard that keeps other threads from moving the ends of a log, or replacing its batches, between the steps.
 struct Exclusive<'l>(&'l Log);
 
 impl<'l> Exclusive<'l> {
     fn enter(log: &'l Log) -> Result<Self> {
-        log.inner.locked(|writer, _| {
+        log.inner.locked_with_sealed(|writer, _| {
             log.inner.check_changeable(writer)?;
             writer.exclusive = Some(current().id());
             Ok(())
