@@ -14,6 +14,7 @@ mod image;
 mod intact;
 pub(crate) mod journal;
 mod layout;
+pub(crate) mod lone;
 pub(crate) mod losses;
 pub(crate) mod newest;
 pub(crate) mod offloaded;
@@ -40,6 +41,7 @@ pub mod file_scan {
     pub use super::hints::IndexEntry;
     pub use super::journal::only_in_journal;
     pub use super::layout::{SegmentFile, is_redpanda_name};
+    pub use super::lone::{has_own_checkpoint, is_lone_log};
     pub use super::offloaded::offloaded_warning;
     pub use super::reader::{locate, open_cached, open_copy, open_segment, segments};
     pub use super::scanner::{ScanError, Scanner, Step};

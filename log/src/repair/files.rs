@@ -13,6 +13,7 @@ use super::plan::refuse;
 use crate::error::{Error, Result};
 use crate::formats::manifest::check_version;
 use crate::inspect::read_only::file::field;
+use crate::inspect::read_only::lone::is_lone_log;
 use crate::inspect::read_only::snapshot::{DirSnapshot, FolderState};
 use crate::inspect::rolling::is_rolling_log;
 use crate::kafka::dir::{DirContents, LogDir};
@@ -75,11 +76,14 @@ impl Scope {
         let (names, single) = (backend.names(), only.is_some());
         let root = if single { parent(path) } else { path }.to_owned();
         check_version(backend, &root)?;
-        let lock = (!dry_run).then(|| names.lock(&root.join(".lock"))).transpose().map_err(|error| {
-            match error.kind() {
-                ErrorKind::WouldBlock => Error::Locked { path: error.path().to_owned() },
-                _ => Error::Io(error),
-            }
+        let lock = || match single && is_lone_log(backend, path) {
+            // Other logs in the parent can stay open.
+            true => names.lock_subdir(path, ".lock"),
+            false => names.lock(&root.join(".lock")),
+        };
+        let lock = (!dry_run).then(lock).transpose().map_err(|error| match error.kind() {
+            ErrorKind::WouldBlock => Error::Locked { path: error.path().to_owned() },
+            _ => Error::Io(error),
         })?;
         let snapshot = DirSnapshot::read(backend, &root)?.infer_if_store(backend)?;
         let mut partitions = Vec::from_iter(only);

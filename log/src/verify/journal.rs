@@ -11,6 +11,7 @@ use kseg_segment::{FileKind, parse_file_name};
 use super::problem::Problem;
 use super::report::{Finding, Report};
 use crate::inspect::read_only::journal::{Missing, PendingFile, Summary, locate, only_in_journal};
+use crate::kafka::config::has_broker_files;
 
 /// Reports damage to the journal in `root`.
 pub(super) fn damage(backend: &dyn Backend, root: &Path, report: &mut Report) {
@@ -66,6 +67,14 @@ pub(super) fn backlog(backend: &dyn Backend, folder: &Path, report: &mut Report)
                 "the file is damaged, so acknowledged records may be lost; `kseg repair` replays the rest";
             return report.add(Finding::new(Problem::JournalDamage, path, message).at(*position..*position));
         }
+        (Some(PendingFile { path, coverage, .. }), _)
+            if is_applied_by_open(backend, folder, &root, report) =>
+        {
+            let (message, offsets) =
+                ("these records wait here until the log is opened again", coverage.offsets());
+            let finding = Finding::new(Problem::ReplayNeeded, path, message).error_if(false);
+            return report.add(finding.covering(offsets.start.get()..offsets.end.get()));
+        }
         (Some(PendingFile { path, coverage, .. }), _) => (
             &**path,
             coverage.offsets(),
@@ -78,6 +87,13 @@ pub(super) fn backlog(backend: &dyn Backend, folder: &Path, report: &mut Report)
     report.add(
         Finding::new(Problem::ReplayNeeded, path, message).covering(offsets.start.get()..offsets.end.get()),
     );
+}
+
+/// Returns whether the next open applies the pending file in `folder` without a loss. A broker would ignore the file.
+fn is_applied_by_open(backend: &dyn Backend, folder: &Path, root: &Path, report: &Report) -> bool {
+    report.is_healthy()
+        && matches!(has_broker_files(backend, root), Ok(false))
+        && matches!(PendingFile::read_continuation(backend, folder), Ok(Some(_)))
 }
 
 /// Notes the records that a running store has not yet written to `folder`.

@@ -222,13 +222,7 @@ impl<'a> Partition<'a> {
 
     /// Returns whether a log that makes no gaps has reached `end` after the last sync that it has recorded.
     fn has_passed_claim(&self, end: i64) -> bool {
-        let stored = Checkpoint::read_current(self.backend, self.dir).ok().flatten();
-        let of_log =
-            stored.filter(|stored| stored.complete_from.is_some()).map(|stored| stored.recovery_point);
-
-        let claim = self.key.as_ref().and_then(|key| self.directory.snapshot.recorded_claim(key));
-        let of_dir = claim.filter(|claim| claim.segments.is_some()).map(|claim| claim.offsets.end);
-        of_log.or(of_dir).is_some_and(|claimed| end > claimed.get())
+        gap::gapless_end(self.backend, self.dir).is_some_and(|claimed| end > claimed.get())
     }
 
     /// Reports the loss of the snapshot that knows the producers of deleted segments.
@@ -446,6 +440,7 @@ impl<'a> Partition<'a> {
             flushed,
             expects_writer: true,
             needs_indexes: !self.renamed.contains(&base),
+            may_be_half_deleted: self.is_rolling && (index == 0 || next_base.is_none()),
             deep,
         }
     }
@@ -476,8 +471,16 @@ impl<'a> Partition<'a> {
         let gap = |offsets, bytes, referenced| Some(self.gap(Some(segment), offsets, referenced)?.at(bytes));
         // The summary keeps only the first gap, because several in one segment are marks of compaction.
         let inner = summary.first_gap.clone().filter(|_| summary.gaps == 1);
-        let is_raised = || next_base.is_none() && self.has_passed_claim(summary.end);
-        let inner = inner.and_then(|(offsets, bytes)| gap(offsets, bytes, is_raised()));
+        let inner = inner.and_then(|(offsets, bytes)| {
+            let is_raised = next_base.is_none() && self.has_passed_claim(summary.end);
+            let mut finding = gap(offsets, bytes, is_raised)?;
+            if is_raised {
+                finding.message =
+                    "the batch has a damaged base offset: it skips offsets, and this log has no gaps"
+                        .to_owned();
+            }
+            Some(finding)
+        });
         let orphaned = self.report_orphans(summary.end.min(until)..until, report);
         let first_orphan = self.orphans.range(summary.end.min(until)..until).next().copied();
         let last = match next_base.map(|next| first_orphan.unwrap_or(next)) {

@@ -35,6 +35,8 @@ pub(super) struct Segment<'a> {
     pub(super) expects_writer: bool,
     /// Whether missing indexes are an error. They are not while a writer renames the files.
     pub(super) needs_indexes: bool,
+    /// Whether a kill can have removed the indexes. The log does without them, so that is only a warning.
+    pub(super) may_be_half_deleted: bool,
     pub(super) deep: bool,
 }
 
@@ -326,7 +328,8 @@ impl Segment<'_> {
             [(offsets.entries.absent, &offsets.entries.path), (times.absent && largest >= 0, &times.path)]
         {
             if missing && self.needs_indexes && summary.tail.start > 0 {
-                report.add(Finding::new(Problem::MissingIndex, path, "the index file is missing"));
+                let finding = Finding::new(Problem::MissingIndex, path, "the index file is missing");
+                report.add(finding.error_if(!self.may_be_half_deleted));
             }
         }
         let is_complete = sealed || self.flushed;

@@ -20,6 +20,7 @@ use super::{journal, manifest};
 use crate::embedded::partition::restore::PENDING_FILE;
 use crate::inspect::read_only::file::BufferedFile;
 use crate::inspect::read_only::file_scan::is_redpanda_name;
+use crate::inspect::read_only::lone::has_own_checkpoint;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::inspect::read_only::snapshot::{FolderState, LOADS, Stamp};
 use crate::kafka::config::{ConfigResolver, ConfigSources};
@@ -198,6 +199,13 @@ impl<'a> Verifier<'a> {
                 && name != REMOTE_LOG_INDEX_CACHE
                 && parse_dir_name(&name).is_err()
             {
+                if has_own_checkpoint(self.backend, &path) {
+                    let checked = report.readable(self.partition(&path));
+                    report.merge(checked.unwrap_or_default());
+                    if broker.is_none() {
+                        continue;
+                    }
+                }
                 let message =
                     "the folder is not named TOPIC-PARTITION, so a broker does not start; move it elsewhere";
                 report.add(Finding::new(Problem::FileName, &path, message).error_if(broker.is_some()));

@@ -1,6 +1,6 @@
 //! Validated iteration over the batches of one segment.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use kseg_format::{BatchHeader, Offset, Timestamp};
 use kseg_io_backends::Backend;
@@ -11,6 +11,7 @@ use super::hints::{self, IndexEntry};
 use super::layout::SegmentFile;
 use super::partition::Partition;
 use super::scanner::{ScanError, Scanner, Step};
+use crate::inspect::gap::gapless_end;
 
 /// An open segment and a position in it.
 #[derive(Debug)]
@@ -20,6 +21,10 @@ pub(super) struct Cursor {
     pub(super) scanner: Scanner,
     /// The lowest offset that the next batch may have.
     pub(super) floor: Offset,
+    /// The position at which a batch without a gap before it starts at `floor`.
+    floor_position: u64,
+    /// The result of [`gapless_end`], which is read at the first gap.
+    gapless_end: OnceLock<Option<Offset>>,
     /// Whether offsets may be too far from the base offset for an index.
     is_copy: bool,
     /// The position at which the cursor was opened, and the index entries consulted to find it.
@@ -37,6 +42,8 @@ impl Cursor {
             segment: segment.clone(),
             scanner,
             floor: segment.base,
+            floor_position: 0,
+            gapless_end: if partition.is_file { OnceLock::from(None) } else { OnceLock::new() },
             is_copy: partition.is_copy,
             opened_at: 0,
             index_entry: None,
@@ -92,6 +99,7 @@ impl Cursor {
     pub(super) fn advance(&mut self, header: &BatchHeader) {
         self.floor = header.next_offset();
         self.scanner.advance(header);
+        self.floor_position = self.scanner.position();
     }
 
     /// Moves to the first batch that ends at or after `target`. Stops at the first undecodable header.
@@ -108,8 +116,10 @@ impl Cursor {
     /// Moves past any damage before the batch that holds the log `start`. Stays where it is if later records are damaged too.
     pub(super) fn pass_deleted_damage(&mut self, start: Offset) -> Result<()> {
         let (opened_at, floor) = (self.scanner.position(), self.floor);
+        let floor_position = self.floor_position;
         let is_intact = floor >= start || self.skip_to(start)?.is_some() || self.floor >= start;
         self.floor = floor;
+        self.floor_position = floor_position;
         self.scanner.seek(opened_at);
         if is_intact {
             return Ok(());
@@ -177,10 +187,24 @@ impl Cursor {
                 return Err(self.changed());
             }
             format!("offsets below the next segment's base offset {next_base}")
+        } else if first > self.floor && self.is_raised(header) {
+            format!("offsets from {} on, because this log has no gaps", self.floor)
         } else {
             return Ok(());
         };
         Err(self.invalid(expected, format!("{first} to {last}")))
+    }
+
+    /// Returns whether the current batch, which starts above the floor, contradicts the log's durable end.
+    ///
+    /// No later batch or segment reveals a raised base offset at the end of the log.
+    fn is_raised(&self, header: &BatchHeader) -> bool {
+        if !self.is_active() || self.scanner.position() != self.floor_position {
+            return false;
+        }
+
+        let end = self.gapless_end.get_or_init(|| gapless_end(&*self.backend, self.segment.path.parent()?));
+        end.is_some_and(|end| header.next_offset() > end)
     }
 
     /// Returns whether the folder still has a segment that starts at `base`.

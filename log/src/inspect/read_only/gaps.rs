@@ -21,8 +21,9 @@ pub(super) fn at_start(partition: &Partition, layout: &Layout) -> Option<ReadWar
         .find(|loss| !loss.offsets.is_empty())
         .map(|loss| loss.offsets.start)
         .filter(|&start| start < first);
-    let from = lost.or(orphan).or_else(|| partition.first_epoch_start())?.max(layout.stored_start);
-    check(partition, layout, None, from..first)
+    let from =
+        lost.or(orphan).or_else(|| partition.first_epoch_start()).or_else(|| partition.rolling_start())?;
+    check(partition, layout, None, from.max(layout.stored_start)..first)
 }
 
 /// Checks the gap between `segment` and its successor.
@@ -62,6 +63,7 @@ fn check(
         log_start: layout.stored_start,
         referenced: is_indexed
             || is_claimed_by_log(&*partition.backend, &partition.dir, &offsets)
+            || partition.rolling_start().is_some_and(|start| start < offsets.end)
             || partition.losses.iter().any(|loss| loss.overlaps(&offsets))
             || layout.orphans.range(segment.unwrap_or_default()..offsets.end).next().is_some(),
         cleaned,

@@ -341,7 +341,10 @@ pub(crate) fn valid_end(backend: &dyn Backend, folder: &Path) -> Result<Option<O
 
 /// Returns the offsets that the journal has and the segments in `folder` lack, if there are any. A writer may be running.
 pub fn only_in_journal(backend: &dyn Backend, folder: &Path) -> Result<Option<Range<Offset>>, IoError> {
-    let Some(journalled) = JournalView::poll_folder(backend, folder)?.journalled else { return Ok(None) };
+    let Some(journalled) = JournalView::poll_folder(backend, folder)?.journalled else {
+        let Some(pending) = PendingFile::read(backend, folder)? else { return Ok(None) };
+        return Ok(pending.missing(backend, folder)?.map(|missing| missing.offsets));
+    };
     let mut coverage = Coverage::default();
     coverage.add(journalled.offsets, ());
     match Missing::find(backend, active_segment(backend, folder)?.as_ref(), &coverage) {
@@ -358,7 +361,12 @@ pub(super) fn check(backend: &dyn Backend, folder: &Path) -> Result<(), ReadErro
     if matches!(backend.names().stat(&folder.join(PENDING_FILE)), Ok(Some(_))) {
         return Err(waiting_records(folder, &root, PENDING_FILE.as_ref()));
     }
+    check_frames(backend, folder)
+}
 
+/// Works like [`check`] for a reader that has the partition's pending file.
+pub(super) fn check_frames(backend: &dyn Backend, folder: &Path) -> Result<(), ReadError> {
+    let Some((root, _)) = locate(folder) else { return Ok(()) };
     let reason = match Summary::of_idle(backend, &root)? {
         Some(summary) if summary.needs_repair() => {
             "the journal is damaged, so acknowledged records may be missing".to_owned()

@@ -193,7 +193,9 @@ impl Layout {
     }
 
     pub(super) fn from_listing(partition: &Partition, listing: Listing) -> Result<Layout> {
-        if let Some(journal) = partition.journal.as_ref().filter(|_| listing.has_pending) {
+        if let Some(journal) =
+            partition.journal.as_ref().filter(|_| listing.has_pending && partition.pending().is_none())
+        {
             return Err(waiting_records(&partition.dir, &journal.root, PENDING_FILE.as_ref()));
         }
 

@@ -14,7 +14,7 @@ use kseg_segment::RollingLog;
 use super::cache::{ReadCache, settled_stamps};
 use super::event::{ReadError, ReadWarning, Result};
 use super::file::BufferedFile;
-use super::journal::{check_parked, locate};
+use super::journal::{self, PendingFile, check_parked, locate};
 use super::layout::{Layout, SegmentSet};
 use super::losses::{Loss, LossKind, REMEDY, first_epoch_start};
 use super::offloaded::stored_log_start;
@@ -30,7 +30,7 @@ use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::partition::open::Checkpoint;
 use crate::kafka::topic_name::parse_dir_name;
-use crate::own_files::{MANIFEST, TOPIC_CHANGES};
+use crate::own_files::{MANIFEST, PENDING, TOPIC_CHANGES};
 
 /// The log start offset that the checkpoint and the manifest give.
 #[derive(Clone, Debug, Default)]
@@ -51,6 +51,8 @@ pub(super) struct Partition {
     pub(super) is_copy: bool,
     /// Set if the reader includes the records that are only in the journal.
     pub(super) journal: Option<JournalView>,
+    /// The pending file whose records the reader includes, and its stamp from before it was read.
+    pending: Option<(PendingFile, Stamp)>,
     /// The losses, the durable end and the mark that [`find_losses`](Self::find_losses) has found.
     pub(super) losses: Vec<Loss>,
     pub(super) durable_end: Option<Offset>,
@@ -83,8 +85,40 @@ impl Partition {
         Self { journal, cache, ..Self::new(dir, backend) }
     }
 
+    /// Works like [`with_journal`](Self::with_journal), and includes a pending file that only continues the log.
+    ///
+    /// Fails if a reader would still miss acknowledged records.
+    pub(super) fn with_pending(dir: &Path, backend: Arc<dyn Backend>) -> Result<Self> {
+        let mut partition = Self::with_journal(dir, backend, Arc::default());
+        match journal::check(&*partition.backend, dir) {
+            Err(ReadError::ReplayNeeded { .. }) if partition.include_pending()? => {
+                journal::check_frames(&*partition.backend, dir)?;
+            }
+            checked => checked?,
+        }
+        Ok(partition)
+    }
+
+    /// Includes the records of the pending file if they only continue the log. Returns whether they do.
+    fn include_pending(&mut self) -> Result<bool> {
+        let stamp = Stamp::of(&*self.backend, &self.dir.join(PENDING))?;
+        let pending = PendingFile::read_continuation(&*self.backend, &self.dir)?;
+        self.pending = pending.map(|pending| (pending, stamp));
+        Ok(self.pending.is_some())
+    }
+
+    /// Returns the included pending file, unless a writer has applied or replaced it.
+    pub(super) fn pending(&self) -> Option<&PendingFile> {
+        let (pending, stamp) = self.pending.as_ref()?;
+        (Stamp::of(&*self.backend, &pending.path).ok()? == *stamp).then_some(pending)
+    }
+
     /// Returns the records and the deletion that the journal has. Call it before reading the partition's files.
     pub(super) fn poll_journal(&self) -> Result<Polled> {
+        if let Some(pending) = self.pending() {
+            return Ok(Polled::of_pending(pending));
+        }
+
         match self.journal.as_ref().map(|journal| journal.poll(&*self.backend, &self.dir, self.journal_mark))
         {
             // Listing the folder reports a path that is not one.
@@ -103,6 +137,11 @@ impl Partition {
     /// Reads journalled batches from `offset` on, if the journal had them when `layout` was taken.
     pub(super) fn load_journalled(&self, layout: &Layout, offset: Offset) -> Result<Loaded> {
         let seen = layout.journalled.as_ref().filter(|seen| seen.offsets.contains(&offset));
+        if seen.is_some_and(|seen| seen.key.is_none()) {
+            let pending = self.pending().ok_or_else(|| self.outdated(&self.dir))?;
+            return Ok(Loaded::of_pending(pending, offset));
+        }
+
         let loaded =
             self.journal.as_ref().zip(seen).map(|(journal, seen)| journal.load(&*self.backend, seen, offset));
         loaded.unwrap_or_else(|| Ok(Loaded::default()))
@@ -115,6 +154,7 @@ impl Partition {
             is_file: true,
             is_copy: false,
             journal: None,
+            pending: None,
             losses: Vec::new(),
             durable_end: None,
             journal_mark: None,
@@ -133,6 +173,13 @@ impl Partition {
         // An unreadable checkpoint is no evidence.
         let end = RollingLog::checkpointed_end(&*self.backend, &self.dir).ok()??;
         is_rolling_log(&*self.backend, &self.dir).then_some(end)
+    }
+
+    /// Returns the offset from which the segments must have no gap, if the folder is that of a [`RollingLog`].
+    pub(super) fn rolling_start(&self) -> Option<Offset> {
+        self.rolling_end()?;
+        let [first, _] = RollingLog::checkpointed_segments(&*self.backend, &self.dir).ok()??;
+        Some(first)
     }
 
     /// Returns the checkpoint of a log without a data directory. An unreadable one is no evidence.
@@ -371,9 +418,9 @@ impl Partition {
 
 /// Returns the offset that the records must reach according to a log's own `checkpoint`.
 ///
-/// A log that is as its close has left it needs none. A truncation inside a batch leaves its end above the last record.
+/// A replica that is as its close has left it needs none. A truncation inside a batch leaves its end above the last record.
 pub(super) fn end_in(checkpoint: Checkpoint, layout: &Layout) -> Option<Offset> {
     let is_as_closed =
         layout.segments.last().is_some_and(|last| checkpoint.is_closed_at(last.base, last.size));
-    (!is_as_closed).then(|| checkpoint.recovery_point())
+    (checkpoint.complete_from.is_some() || !is_as_closed).then(|| checkpoint.recovery_point())
 }

@@ -18,7 +18,7 @@ use super::layout::{CHANGE_RETRIES, Layout, SegmentFile};
 use super::losses::REMEDY;
 use super::partition::{Partition, end_in};
 use super::scanner::Step;
-use super::tail::Loaded;
+use super::tail::{Journalled, Loaded};
 use super::{gaps, journal, offloaded, search};
 use crate::error::Error;
 use crate::kafka::partition::Log;
@@ -72,11 +72,13 @@ impl Log {
     /// Fails if `dir` cannot be listed or contains no segments, and with [`ReadError::ReplayNeeded`] if a crash has left
     /// records that only a repair can reach. A partition that has a topic id and has never had a segment is an empty log.
     pub fn open_read_only(dir: &Path, backend: Arc<dyn Backend>) -> Result<LogReader, ReadError> {
-        LogReader::open_checked(Partition::with_journal(dir, backend, Arc::default()))
+        LogReader::open(Partition::with_pending(dir, backend)?.checked()?)
     }
 }
 
 /// Works like [`Log::open_read_only`], and reuses the work of earlier readers. A `cache` serves one `dir` and `backend`.
+///
+/// Any pending file fails it with [`ReadError::ReplayNeeded`].
 pub fn open_cached(dir: &Path, backend: Arc<dyn Backend>, cache: &Arc<ReadCache>) -> Result<LogReader> {
     let mut partition = Partition::with_journal(dir, backend, Arc::clone(cache));
     let known = cache.intact.lock().clone();
@@ -570,7 +572,7 @@ impl LogReader {
     /// Moves to the journal if it has the next record.
     fn enter_journal(&mut self) -> Result<bool> {
         // The topic may have been created again since its id was checked.
-        if differs(self.topic_id, self.layout.journalled.as_ref().map(|journalled| journalled.key.0)) {
+        if differs(self.topic_id, self.layout.journalled.as_ref().and_then(Journalled::topic_id)) {
             return Err(ReadError::Changed { path: self.partition.dir.clone() });
         }
         let mut loaded = self.partition.load_journalled(&self.layout, self.next)?;

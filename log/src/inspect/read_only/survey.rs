@@ -39,8 +39,7 @@ impl Survey {
         backend: Arc<dyn Backend>,
         mut files: Vec<kseg_io_backends::Entry>,
     ) -> Result<Self> {
-        super::journal::check(&*backend, dir)?;
-        let partition = Partition::with_journal(dir, backend, Arc::default()).checked()?;
+        let partition = Partition::with_pending(dir, backend)?.checked()?;
         let polled = partition.poll_journal()?;
         let (start, _, final_claim) = partition.stored_start();
         super::snapshot::take_left_over(final_claim.as_deref(), &mut files);

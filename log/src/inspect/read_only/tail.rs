@@ -10,12 +10,13 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kseg_format::{Batch, BatchHeader, Offset, Uuid};
 use kseg_io_backends::{Backend, IoError};
 use kseg_journal::{Event, Follower, Location, Mark};
 
 use super::event::{ReadError, Result};
-use super::journal::{DamagedFrames, Hidden, PlacedCoverage, key, locate};
+use super::journal::{DamagedFrames, Hidden, PendingFile, PlacedCoverage, key, locate};
 use crate::formats::chunk::Chunk;
 use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
@@ -135,7 +136,8 @@ pub(super) struct Polled {
 /// The offsets that the journal had for a partition at one moment.
 #[derive(Clone, Debug)]
 pub(super) struct Journalled {
-    pub(super) key: Key,
+    /// `None` if the records are in the partition's pending file instead.
+    pub(super) key: Option<Key>,
     pub(super) offsets: Range<Offset>,
     discards: u64,
 }
@@ -149,6 +151,25 @@ pub(super) struct Loaded {
     /// The place of that batch and the rest of its chunk, followed by those of the later chunks.
     places: VecDeque<Location>,
     path: PathBuf,
+    /// The remaining batches of a pending file, which take the place of `places`. They are verified.
+    pending: VecDeque<Bytes>,
+}
+
+impl Polled {
+    pub(super) fn of_pending(pending: &PendingFile) -> Polled {
+        let offsets = Some(pending.coverage.offsets()).filter(|offsets| !offsets.is_empty());
+        Polled {
+            journalled: offsets.map(|offsets| Journalled { key: None, offsets, discards: 0 }),
+            deleted_before: pending.coverage.deleted_before().unwrap_or_default(),
+            hidden: Hidden::default(),
+        }
+    }
+}
+
+impl Journalled {
+    pub(super) fn topic_id(&self) -> Option<Uuid> {
+        self.key.map(|(id, _)| id)
+    }
 }
 
 impl JournalView {
@@ -196,7 +217,7 @@ impl JournalView {
 
         let discards = index.follower.discards();
         Ok(Polled {
-            journalled: index.offsets(key).map(|offsets| Journalled { key, offsets, discards }),
+            journalled: index.offsets(key).map(|offsets| Journalled { key: Some(key), offsets, discards }),
             deleted_before: index.deleted_before(key).unwrap_or_default(),
             hidden: index.damage.hidden(key),
         })
@@ -212,6 +233,7 @@ impl JournalView {
     /// Fails with [`ReadError::Changed`] if the records may have moved to the segments since `seen`.
     pub(super) fn load(&self, backend: &dyn Backend, seen: &Journalled, offset: Offset) -> Result<Loaded> {
         let changed = || ReadError::Changed { path: self.root.clone() };
+        let Some(key) = seen.key else { return Ok(Loaded::default()) };
         let mut index = self.index.lock();
         if index.follower.discards() != seen.discards {
             // The index may now describe the journal of another backend.
@@ -219,7 +241,7 @@ impl JournalView {
         }
 
         let (mut places, mut end, mut size) = (Vec::new(), offset, 0);
-        for (offsets, place) in index.after(seen.key, offset) {
+        for (offsets, place) in index.after(key, offset) {
             // A longer copy of the journal in another backend extends the index without a discard.
             if offsets.start > end || offsets.start >= seen.offsets.end || size >= READ_BYTES {
                 break;
@@ -236,13 +258,24 @@ impl JournalView {
             next: 0,
             places: places.into(),
             path: self.root.join(kseg_journal::FILE_NAMES[0]),
+            ..Loaded::default()
         })
     }
 }
 
 impl Loaded {
+    /// Returns the batches of `pending` that end after `offset`. Each has the start of that file as its position.
+    pub(super) fn of_pending(pending: &PendingFile, offset: Offset) -> Loaded {
+        let batches = pending.batches_from(offset).cloned().collect();
+        Loaded { pending: batches, path: pending.path.clone(), ..Loaded::default() }
+    }
+
     /// Moves to the first batch that ends at or after `offset`, and verifies it.
     pub(super) fn find(&mut self, offset: Offset) -> Result<Option<BatchHeader>> {
+        if let Some(batch) = self.pending.front() {
+            return Ok(BatchHeader::read(batch).ok());
+        }
+
         while let Some(&place) = self.places.front() {
             if place.size() == 0 {
                 self.places.pop_front();
@@ -268,6 +301,11 @@ impl Loaded {
 
     /// Consumes the batch that [`find`](Self::find) has returned. Returns it with its file and position.
     pub(super) fn take(&mut self) -> Option<(Batch<'_>, &Path, u64)> {
+        if let Some(batch) = self.pending.pop_front() {
+            self.bytes = batch.into();
+            return Some((Batch::parse(&self.bytes).ok()?.skip_checksum().into(), &self.path, 0));
+        }
+
         let place = self.places.front_mut()?;
         let batch = Batch::parse(&self.bytes[self.next..][..place.size()]).ok()?;
         let position = std::mem::replace(place, place.slice(batch.size(), usize::MAX)).position();

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kseg_format::{Batches, Offset};
 use kseg_io_backends::{Backend, IoError};
 
-use super::{Backlog, Coverage, Missing, active_segment, key, take_valid_chunk};
+use super::{Backlog, Coverage, Missing, Summary, active_segment, key, locate, take_valid_chunk};
 use crate::embedded::partition::restore::{PENDING_FILE, PENDING_SIZE_MAX};
 use crate::formats::chunk::Chunk;
 
@@ -28,6 +28,46 @@ pub(crate) struct PendingFile {
 impl PendingFile {
     pub(crate) fn read(backend: &dyn Backend, folder: &Path) -> Result<Option<PendingFile>, IoError> {
         PendingFile::read_at(backend, folder.join(PENDING_FILE))
+    }
+
+    /// Reads the file in `folder` if it only continues the log, as after a kill during a truncation.
+    ///
+    /// The next open applies such a file without a loss.
+    pub(crate) fn read_continuation(
+        backend: &dyn Backend,
+        folder: &Path,
+    ) -> Result<Option<PendingFile>, IoError> {
+        let Some(pending) = PendingFile::read(backend, folder)? else { return Ok(None) };
+        let Some((root, _)) = locate(folder) else { return Ok(None) };
+        if pending.salvaged.is_some() || !pending.has_all_batches() {
+            return Ok(None);
+        }
+
+        // The journal can have later changes of the partition.
+        let summary = Summary::of(backend, &root)?;
+        if let Some(summary) = summary
+            && summary.coverage(backend, folder)?.is_some()
+        {
+            return Ok(None);
+        }
+
+        let missing = pending.missing(backend, folder)?;
+        let continues = missing.is_none_or(|missing| missing.position.is_some() && !missing.needs_repair);
+        Ok(continues.then_some(pending))
+    }
+
+    /// Returns whether the batches cover the offsets of the file without a gap.
+    fn has_all_batches(&self) -> bool {
+        let offsets = self.coverage.offsets();
+        let mut batches = self.batches.iter();
+        let end =
+            batches.try_fold(offsets.start, |reached, (&base, &(end, _))| (base <= reached).then_some(end));
+        end == Some(offsets.end)
+    }
+
+    /// Returns the batches that end after `offset`.
+    pub(crate) fn batches_from(&self, offset: Offset) -> impl Iterator<Item = &Bytes> {
+        self.batches.values().filter(move |(end, _)| *end > offset).map(|(_, bytes)| bytes)
     }
 
     /// Reads the file at `path`, which may be in the data directory.
