@@ -157,6 +157,11 @@ pub(crate) fn run(args: &CleanArgs) -> Result<bool> {
         }
         Action::Run { common, cleaning, roll, rate, .. } => (Mode::Run, common, Some(cleaning), *roll, *rate),
     };
+    if crate::data_dir::is_lone_log(&common.dir) {
+        let error =
+            Error::invalid(&common.dir, "this is a lone log, and `kseg clean` needs a data directory");
+        return Err(error.or_remedy("compact it in its own program, with `kseg_cleaner::Cleaner::compact`"));
+    }
     let sources = common.sources.checked(&common.settings, &common.dir)?;
     if mode == Mode::Run && common.partitions.is_empty() && sources.overrides.contains_key("cleanup.policy") {
         return Err(Error::Usage(

@@ -9,8 +9,8 @@ use kseg_io_backends::{Backend, Overlay, StdBackend};
 use kseg_log::directory::DirContents;
 use kseg_log::store_api::StoreDir;
 use kseg_log::{
-    ConfigResolver, ConfigSources, DirKind, Log, LogConfig, LogDir, LogDirOptions, TopicPartition,
-    parse_dir_name, verify,
+    ConfigResolver, ConfigSources, DirKind, Log, LogConfig, LogDir, LogDirOptions, OpenOptions,
+    TopicPartition, file_scan, own_files, parse_dir_name, verify,
 };
 
 use crate::changes::{self, Change, Kind};
@@ -185,10 +185,7 @@ impl DataDir {
             }
         }
         let log = opened?.ok_or_else(|| Error::invalid(&folder, "no such partition"))?;
-        let (lost, others): (Vec<_>, Vec<_>) =
-            changes::from_recovery(&log, gaps).into_iter().partition(Change::is_loss);
-        others.into_iter().for_each(&mut report);
-        losses::refuse(lost, &folder, report)?;
+        check_recovery(&log, gaps, report)?;
         Ok(log)
     }
 
@@ -232,6 +229,34 @@ impl DataDir {
         }
         Ok(())
     }
+}
+
+/// Returns whether `folder` is a lone `Log`. A command opens it without its parent, whatever its name.
+pub(crate) fn is_lone_log(folder: &Path) -> bool {
+    folder.join(own_files::STATE).exists() && file_scan::is_lone_log(&StdBackend::new(), folder)
+}
+
+/// Works like [`DataDir::open_log`] for a lone log.
+pub(crate) fn open_lone_log(
+    folder: &Path,
+    options: OpenOptions,
+    mut report: impl FnMut(Change),
+) -> Result<Arc<Log>> {
+    check_not_rotated(&*options.backend, folder)?;
+    losses::refuse(losses::of_log(folder), folder, &mut report)?;
+
+    let gaps = changes::unexplained_gaps(folder);
+    let log = Log::open_unreplicated(folder, options)?;
+    check_recovery(&log, gaps, report)?;
+    Ok(Arc::new(log))
+}
+
+/// Passes the changes of the recovery and the `gaps` to `report`. Fails if one of them is a loss.
+fn check_recovery(log: &Log, gaps: Vec<Change>, mut report: impl FnMut(Change)) -> Result<()> {
+    let (lost, others): (Vec<_>, Vec<_>) =
+        changes::from_recovery(log, gaps).into_iter().partition(Change::is_loss);
+    others.into_iter().for_each(&mut report);
+    losses::refuse(lost, log.dir(), report)
 }
 
 /// Fails if a rotated segment is missing from the log. New records would reuse its offsets, and compaction would merge across it.

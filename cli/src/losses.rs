@@ -7,18 +7,24 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use kseg_io_backends::StdBackend;
+use kseg_log::file_scan::has_own_checkpoint;
 use kseg_log::file_scan::image::DirSnapshot;
-use kseg_log::{ConfigSources, DirKind, ReadError, ReadEvent, ReadWarning, TopicPartition, own_files};
+use kseg_log::{ConfigSources, DirKind, ReadError, ReadEvent, ReadWarning, TopicPartition};
 
 use crate::changes::{Change, Kind};
 use crate::config::newer_node;
 use crate::data_dir::Access;
 use crate::error::{Error, Result};
+use crate::stderr::errln;
 use crate::target::{Partition, Target};
 use crate::{read, ui};
 
 /// Prints the losses in `target`, or only in its `topics` if there are any. Returns whether there are none.
 pub(crate) fn report(target: &Target, topics: &[String]) -> Result<bool> {
+    for log in target.lone_logs().iter().filter(|_| topics.is_empty()) {
+        errln!("kseg: {}: skipped this lone log; pass its folder to include it", ui::path(&log.path));
+    }
+
     let losses = find(target, |partition| topics.is_empty() || topics.contains(&partition.topic))?;
     losses.iter().for_each(|loss| loss.report(Access::ReadOnly));
     Ok(losses.is_empty())
@@ -29,7 +35,13 @@ pub(crate) fn find(target: &Target, selected: impl Fn(&TopicPartition) -> bool) 
     match target {
         Target::File(_) => Ok(Vec::new()),
         Target::Partition(partition) => Ok(of_log(&partition.path)),
-        Target::DataDir { path, partitions } => of_directory(path, partitions, selected),
+        Target::DataDir { path, partitions } => {
+            let mut losses = of_directory(path, partitions, &selected)?;
+            for log in target.lone_logs().iter().filter(|log| selected(&TopicPartition::new(&*log.name, 0))) {
+                losses.extend(of_log(&log.path));
+            }
+            Ok(losses)
+        }
     }
 }
 
@@ -72,7 +84,7 @@ fn has_own_evidence(folder: &Path) -> bool {
         name.extension().is_some_and(|extension| extension == "index")
             && !names.contains(&name.with_extension("log"))
     };
-    names.contains(Path::new(own_files::STATE)) || names.iter().any(is_orphan)
+    has_own_checkpoint(&StdBackend::new(), folder) || names.iter().any(is_orphan)
 }
 
 /// Returns the `selected` partitions that had records and have no folder in the data directory `root`.

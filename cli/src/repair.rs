@@ -70,18 +70,22 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
     repair.sources = node.sources(&sources, dir)?;
     repair.other_dirs =
         node.dirs.iter().flat_map(|dirs| dirs.all()).filter(|other| !is_same(other, dir)).collect();
-    let (mut plan, has_changes) = run_pass(args, &repair, &target)?;
-    let mut steps = plan.steps().to_vec();
-    if args.write && plan.needs_second_pass() {
-        drop(plan);
-        (plan, _) = run_pass(args, &repair, &target)?;
-        steps.extend_from_slice(plan.steps());
+
+    let mut steps = Vec::new();
+    let mut has_changes = false;
+    for log in target.lone_logs() {
+        let (_, changes_log) = run_passes(args, &repair, &Target::Partition(log), &mut steps)?;
+        has_changes |= changes_log;
     }
+    let (plan, changes_target) = run_passes(args, &repair, &target, &mut steps)?;
+    has_changes |= changes_target;
+    let is_finished = plan.is_empty() && (args.write || !has_changes);
+
     let written = args.write && has_changes;
     let of_kind = |kind| steps.iter().filter(move |step| step.kind == kind);
     let lost = count_offsets(of_kind(StepKind::Lost));
-    let mut healthy = plan.is_empty() && of_kind(StepKind::Refused).next().is_none();
-    if plan.is_empty() {
+    let mut healthy = is_finished && of_kind(StepKind::Refused).next().is_none();
+    if is_finished {
         let bar = ui::progress_bytes("verifying", 0);
         let progress = |done, total| {
             bar.set_length(total);
@@ -146,6 +150,23 @@ fn count_offsets<'s>(steps: impl Iterator<Item = &'s kseg_log::repair::Step>) ->
         end.max(start).get().abs_diff(start.get())
     });
     new_offsets.sum()
+}
+
+/// Runs the passes that `target` needs, and collects their `steps`. Returns the last plan, and whether there were changes.
+fn run_passes(
+    args: &RepairArgs,
+    repair: &Repair,
+    target: &Target,
+    steps: &mut Vec<Step>,
+) -> Result<(Plan, bool)> {
+    let (mut plan, has_changes) = run_pass(args, repair, target)?;
+    steps.extend_from_slice(plan.steps());
+    if args.write && plan.needs_second_pass() {
+        drop(plan);
+        (plan, _) = run_pass(args, repair, target)?;
+        steps.extend_from_slice(plan.steps());
+    }
+    Ok((plan, has_changes))
 }
 
 /// Makes and prints a plan, and applies it with `--write`. Also returns whether it had changes.

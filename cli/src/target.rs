@@ -5,6 +5,7 @@ use std::{fs, io};
 
 use kseg_format::TopicPartition;
 use kseg_io_backends::StdBackend;
+use kseg_log::file_scan::has_own_checkpoint;
 use kseg_log::file_scan::image::{DirSnapshot, FolderState, is_unfinished_backup};
 use kseg_log::own_files::ROLLING_CHECKPOINT;
 use kseg_log::{DirKind, parse_dir_name};
@@ -104,10 +105,7 @@ impl Target {
                 let partitions = partitions_of(path)?.unwrap_or(partitions);
                 return Ok(Target::DataDir { path: path.to_owned(), partitions });
             }
-        } else if has_segments
-            || this.id.is_some()
-            || entries.iter().any(|entry| entry.ends_with(ROLLING_CHECKPOINT))
-        {
+        } else if has_segments || this.id.is_some() || has_own_checkpoint(&StdBackend::new(), path) {
             return Ok(Target::Partition(this));
         }
         Err(Error::invalid(
@@ -127,6 +125,19 @@ impl Target {
     /// Returns the data directory itself, or the one that contains a partition folder.
     pub(crate) fn data_dir(&self) -> &Path {
         if let Target::DataDir { path, .. } = self { path } else { parent(self.path()) }
+    }
+
+    /// Returns the logs in a data directory that keep their own checkpoint, and are not named like a partition.
+    pub(crate) fn lone_logs(&self) -> Vec<Partition> {
+        let Target::DataDir { path, .. } = self else { return Vec::new() };
+        // Other steps report an unreadable directory.
+        let mut entries = list(path).unwrap_or_default();
+        entries.sort();
+
+        let folders = entries.iter().map(|entry| Partition::at(entry));
+        folders
+            .filter(|folder| folder.id.is_none() && has_own_checkpoint(&StdBackend::new(), &folder.path))
+            .collect()
     }
 
     /// Warns of the folders of a data directory whose names are unknown, but start like those of a partition.

@@ -13,27 +13,43 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The commit state of one `kseg append`.
 pub(super) struct Commits<'a> {
-    data: &'a DataDir,
+    /// `None` for a lone log, which commits its records when it syncs them.
+    data: Option<&'a DataDir>,
     log: &'a Log,
+    /// Whether each batch needs a sync. A lone log would remember the setting `flush.messages`.
+    syncs_batches: bool,
     end: Offset,
     checkpointed: Instant,
 }
 
 impl<'a> Commits<'a> {
-    pub(super) fn new(data: &'a DataDir, log: &'a Log) -> Self {
-        Commits { data, log, end: log.log_end_offset(), checkpointed: Instant::now() }
+    pub(super) fn new(data: Option<&'a DataDir>, log: &'a Log, is_durable: bool) -> Self {
+        let syncs_batches = is_durable && data.is_none();
+        Commits { data, log, syncs_batches, end: log.log_end_offset(), checkpointed: Instant::now() }
     }
 
-    /// Commits the records appended since the last call. Returns whether the high watermark moved.
+    /// Commits the records appended since the last call. Returns whether a checkpoint or a sync must store that.
     pub(super) fn commit(&mut self) -> bool {
         let previous = std::mem::replace(&mut self.end, self.log.log_end_offset());
-        self.end > previous && self.data.commit(self.log)
+        self.end > previous && self.data.is_none_or(|data| data.commit(self.log))
+    }
+
+    /// Syncs a new batch of a lone log, if `--durable` requires that.
+    pub(super) fn sync_batch(&mut self) -> Result<()> {
+        if self.syncs_batches && self.commit() {
+            self.log.sync()?;
+        }
+        Ok(())
     }
 
     /// Commits and writes the checkpoints if they are due, so that a killed process keeps its earlier commits.
     pub(super) fn tick(&mut self) -> Result<()> {
+        self.sync_batch()?;
         if self.checkpointed.elapsed() >= CHECKPOINT_INTERVAL && self.commit() {
-            self.data.dir.checkpoint()?;
+            match self.data {
+                Some(data) => data.dir.checkpoint()?,
+                None => self.log.sync()?,
+            }
             self.checkpointed = Instant::now();
         }
         Ok(())

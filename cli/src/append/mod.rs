@@ -19,7 +19,7 @@ use clap::{Args, ValueEnum};
 use kseg_format::{Codec, Offset, Timestamp};
 use kseg_io_backends::BackendSpec;
 use kseg_log::{
-    BatchWriter, Clock, DirKind, Log, LogDirOptions, SystemClock, TopicPartition, WriterOptions,
+    BatchWriter, Clock, DirKind, Log, LogDirOptions, OpenOptions, SystemClock, TopicPartition, WriterOptions,
     check_topic_name, parse_dir_name,
 };
 
@@ -31,6 +31,8 @@ use crate::losses;
 use crate::read::log_end;
 use crate::signal::StopSignal;
 use crate::stderr::errln;
+use crate::target::Partition;
+use crate::ui;
 use commit::Commits;
 use input::{Input, Wait};
 use json::Fields;
@@ -42,7 +44,8 @@ use warnings::Warnings;
 /// Appends input lines to a partition as records, creating the partition if needed.
 ///
 /// DIR is the partition folder, named TOPIC-PARTITION. Its parent is the data directory, which is locked so
-/// that no broker or other kseg process can write to it.
+/// that no broker or other kseg process can write to it. DIR can also be the folder of an existing lone log, with any name.
+/// Only that log is locked then, and it keeps its own settings.
 ///
 /// In a standalone directory the records are committed: the high watermark moves to the log end. In a broker's directory
 /// it stays where it is, a warning is printed, and internal topics require --force.
@@ -148,12 +151,30 @@ const SIGNAL_CHECK: Duration = Duration::from_millis(100);
 
 /// Runs the command.
 pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
+    if data_dir::is_lone_log(&args.dir) { run_on_lone_log(args) } else { run_in_data_dir(args) }
+}
+
+fn run_on_lone_log(args: &AppendArgs) -> Result<bool> {
+    // The log would store them, and apply them in its own program too.
+    if !args.settings.is_empty() {
+        return Err(Error::Usage(
+            "--set: a lone log keeps its own settings; change them in its program".to_owned(),
+        ));
+    }
+
+    let options = OpenOptions::new(log_dir_options(args)?.backend);
+    let (input, stop) = open_input(args)?;
+    let log = data_dir::open_lone_log(&args.dir, options, |change| change.report(Access::Write))?;
+    append_and_close(args, &ui::escape(Partition::at(&args.dir).name), input, &stop, log, None)
+}
+
+fn run_in_data_dir(args: &AppendArgs) -> Result<bool> {
     let (data_dir, partition) = split_partition_path(&args.dir)?;
     let mut sources = args.sources.checked(&args.settings, &data_dir)?;
     let mut elsewhere =
         args.sources.other_dirs(&data_dir).into_iter().map(|dir| dir.join(partition.to_string()));
     if let Some(other) = elsewhere.find(|folder| folder.exists() && !args.dir.exists()) {
-        let other = crate::ui::path(&other);
+        let other = ui::path(&other);
         let cause = format!("a broker does not start with two folders for one partition; append to {other}");
         return Err(Error::invalid(&args.dir, cause));
     }
@@ -162,10 +183,8 @@ pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
     }
     let options = log_dir_options(args)?;
     guard::refuse_internal_topic(args, &*options.backend, &sources)?;
-    let clock = options.clock.clone();
     // Open the input first, so that a missing file creates no directory.
-    let mut input = Input::open(args.input.as_deref())?;
-    let stop = StopSignal::listen().map_err(|error| Error::io(&data_dir, "listen for signals", error))?;
+    let (input, stop) = open_input(args)?;
     let data = DataDir::open(&data_dir, Access::Create, options, &sources)?;
     data.report_opening();
     let log = match open_log(&data, &partition) {
@@ -175,15 +194,36 @@ pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
             return data_dir::ended(Err(error), data.close());
         }
     };
-    let mut commits = Commits::new(&data, &log);
+    append_and_close(args, &partition.to_string(), input, &stop, log, Some(data))
+}
+
+fn open_input(args: &AppendArgs) -> Result<(Input, StopSignal)> {
+    let input = Input::open(args.input.as_deref())?;
+    let stop = StopSignal::listen().map_err(|error| Error::io(&args.dir, "listen for signals", error))?;
+    Ok((input, stop))
+}
+
+/// Appends the input, closes the log or its directory, and prints the summary. A lone log has no `data` directory.
+fn append_and_close(
+    args: &AppendArgs,
+    name: &str,
+    mut input: Input,
+    stop: &StopSignal,
+    log: Arc<Log>,
+    data: Option<DataDir>,
+) -> Result<bool> {
+    let mut commits = Commits::new(data.as_ref(), &log, args.durable);
     let first = log.log_end_offset();
     let mut totals = Totals::new(first);
     let begun = Instant::now();
-    let done = append_all(args, &mut input, &log, &*clock, &stop, &mut totals, &mut commits);
+    let done = append_all(args, &mut input, &log, &SystemClock, stop, &mut totals, &mut commits);
     commits.commit();
     // Attempt a clean shutdown even after an error.
     let next = log.log_end_offset();
-    let closed = data.close();
+    let closed = match data {
+        Some(data) => data.close(),
+        None => log.close().map_err(Error::from),
+    };
     let durable = log.recovery_point().max(first);
     drop(log);
     let kept = if closed.is_ok() || first == next { Ok(next) } else { kept(&args.dir, first, next) };
@@ -191,13 +231,11 @@ pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
         Ok(kept) if args.quiet && kept == next && durable == next => {}
         Ok(kept) => {
             let text = summary(first..next, kept, durable, &totals, begun.elapsed());
-            errln!("{partition}: {text}");
+            errln!("{name}: {text}");
         }
         Err(error) => {
             let last = next.get() - 1;
-            errln!(
-                "{partition}: cannot determine which of the offsets {first}..{last} were written: {error}"
-            );
+            errln!("{name}: cannot determine which of the offsets {first}..{last} were written: {error}");
         }
     }
     data_dir::ended(done, closed)?;
@@ -330,7 +368,7 @@ fn append_all(
                     Timestamps::Field => record.timestamp,
                 };
                 let taken = writer.append(timestamp, record.key, record.value, &record.headers);
-                if let Err(error) = totals.taken(&name, taken, &writer) {
+                if let Err(error) = totals.taken(&name, taken, &writer).and_then(|()| commits.sync_batch()) {
                     break Err(error);
                 }
                 if totals.lines().is_multiple_of(1024) {

@@ -1,6 +1,8 @@
 //! Finds what prevents or delays the start of a broker, apart from damaged files.
 
 use kseg_format::CleanShutdown;
+use kseg_io_backends::StdBackend;
+use kseg_log::file_scan::has_own_checkpoint;
 use kseg_log::{REMOTE_LOG_INDEX_CACHE, parse_dir_name};
 
 use super::report::{Kind, Report, Severity, quote};
@@ -17,6 +19,9 @@ pub(super) fn blockers(survey: &Survey<'_>, report: &mut Report) {
     for name in subfolders(dir) {
         let path = dir.join(&name);
         if name == REMOTE_LOG_INDEX_CACHE || parse_dir_name(&name.to_string_lossy()).is_ok() {
+            continue;
+        }
+        if !survey.is_broker && has_own_checkpoint(&StdBackend::new(), &path) {
             continue;
         }
         let finding =

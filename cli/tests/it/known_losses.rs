@@ -247,7 +247,7 @@ fn tool_follows_the_settings_of_a_lone_log() {
     let options = kseg_log::OpenOptions { config, ..Default::default() };
     Log::open_unreplicated(fixture.path("d/t-0"), options).unwrap().close().unwrap();
 
-    fixture.fill("t-0", 3);
+    fixture.run("append d/t-0 --format key-value", &"k0\tv\nk1\tv\nk2\tv\n".repeat(10), 0);
     assert_has(&fixture.ok("topics describe d").out, "cleanup.policy=compact");
     fixture.ok("clean run d --write --all --roll");
     assert_eq!(fixture.count("t-0"), 3);

@@ -24,6 +24,7 @@ mod groups;
 mod journal;
 mod kafka_4_4;
 mod known_losses;
+mod lone_logs;
 mod losses;
 mod memory;
 mod messages;
