@@ -498,8 +498,11 @@ impl<'a> Partition<'a> {
                     && next > self.log_start
                     && !replacing
                     && !self.directory.snapshot.stored.manifest.is_store;
+                // A manifest implies synced rolls, and compaction leaves no zeros after its batches.
+                let is_zeroed = !summary.tail.is_empty() && self.directory.snapshot.stored.manifest.is_store;
                 let referenced = summary.overrun_indexes > 0 && (next > explained_to || is_emptied)
                     || !replacing && summary.overrun_indexes > 1
+                    || is_zeroed
                     || self.is_claimed(&(summary.end..next))
                     || !replacing && state.transactions.lacks_marker(|| self.snapshot(next));
                 gap(summary.end..next, summary.tail.clone(), referenced)

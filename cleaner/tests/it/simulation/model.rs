@@ -98,7 +98,9 @@ impl Model {
     pub(super) fn check_reopened(&mut self, log: &Log) {
         let found = read(log).unwrap();
         println!("reopened {log:?} with {:?}", Vec::from_iter(found.keys().map(|offset| offset.get())));
-        self.entries.retain(|offset, _| *offset < self.durable || found.contains_key(offset));
+        // A crash removes only the end of a log, so compaction must explain each record that is missing before it.
+        let kept_end = self.durable.max(log.log_end_offset());
+        self.entries.retain(|offset, _| *offset < kept_end || found.contains_key(offset));
         self.check(&found);
 
         // Compaction can have removed the last records.
