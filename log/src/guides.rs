@@ -23,6 +23,7 @@ pub mod loom {}
 #[doc = "[on-disk-format#journal]: #file 'docs/on-disk-format.md in the repository'"]
 #[doc = "[on-disk-format#resume-points]: #file 'docs/on-disk-format.md in the repository'"]
 #[doc = "[open]: #file 'log/src/kafka/partition/open.rs in the repository'"]
+#[doc = "[open/checkpoint]: #file 'log/src/kafka/partition/open/checkpoint.rs in the repository'"]
 #[doc = "[open/recovery]: #file 'log/src/kafka/partition/open/recovery.rs in the repository'"]
 #[doc = "[remove_in_place]: #file 'log/src/kafka/dir/remove_in_place.rs in the repository'"]
 #[doc = "[repair#the-journal]: crate::guides::repair#the-journal"]

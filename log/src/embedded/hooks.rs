@@ -27,7 +27,7 @@ use crate::error::{Error, Result};
 use crate::formats::chunk::{Chunk, ChunkKind};
 use crate::formats::manifest::{Change, PartitionClaim};
 use crate::kafka::config::ConfigResolver;
-use crate::kafka::dir::DirInner;
+use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::partition::background::Deferred;
@@ -153,6 +153,11 @@ pub(crate) fn check_standalone(backend: &dyn Backend, parent: &Path) -> Result<(
         return Err(Error::Metadata { path: parent.to_owned(), cause: cause.to_owned() });
     }
     Ok(())
+}
+
+/// Recovers every log of a directory without replicas, and starts its periodic tasks.
+pub(crate) fn start_serving(dir: &LogDir) -> Result<()> {
+    dir.start_serving()
 }
 
 /// Returns the claim about a partition, or fails if its folder lacks claimed records.

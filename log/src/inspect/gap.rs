@@ -25,13 +25,9 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::{CleanShutdown, MetaProperties, Offset, TopicPartition};
 use kseg_io_backends::{Backend, OpenHow};
-use kseg_segment::{BatchReader, RollingLog};
+use kseg_segment::BatchReader;
 
-use super::read_only::journal::locate;
-use super::read_only::snapshot::DirSnapshot;
-use super::rolling::is_rolling_log;
 use crate::kafka::config::{ConfigOrigin, ConfigResolver};
-use crate::kafka::partition::open::Checkpoint;
 use crate::kafka::topic_name::CLUSTER_METADATA_TOPIC;
 
 /// The number of bytes at the start of a segment that are searched for marks of compaction.
@@ -178,34 +174,6 @@ impl Sample {
         }
         Some(sample)
     }
-}
-
-/// Returns whether the checkpoint of the standalone log in `dir` shows that `gap`, which ends at a segment, had records.
-pub(crate) fn is_claimed_by_log(backend: &dyn Backend, dir: &Path, gap: &Range<Offset>) -> bool {
-    // The caller reports unreadable files itself.
-    let stored = Checkpoint::read_current(backend, dir).ok().flatten();
-    stored.is_some_and(|stored| matches!(stored.claims(backend, dir, gap), Ok(true)))
-}
-
-/// Returns the recorded durable end of the log in `dir`, if its writer makes no gaps. Unreadable files are no evidence.
-///
-/// A batch that follows a gap and ends after this offset has a damaged base offset.
-pub(crate) fn gapless_end(backend: &dyn Backend, dir: &Path) -> Option<Offset> {
-    let of_log = || {
-        let stored = Checkpoint::read_current(backend, dir).ok()??;
-        stored.complete_from.map(|_| stored.recovery_point)
-    };
-    let of_rolling_log = || {
-        let end = RollingLog::checkpointed_end(backend, dir).ok()??;
-        is_rolling_log(backend, dir).then_some(end)
-    };
-    let of_data_dir = || {
-        let (root, partition) = locate(dir)?;
-        let snapshot = DirSnapshot::load(backend, &root).ok()?;
-        let claim = snapshot.recorded_claim(&partition)?;
-        claim.segments.as_ref().map(|_| claim.offsets.end)
-    };
-    of_log().or_else(of_rolling_log).or_else(of_data_dir)
 }
 
 /// Returns whether a partition is known not to be compacted. It is `checkpointed` if it has a recovery point.

@@ -5,6 +5,7 @@
 pub(crate) mod cache;
 mod cursor;
 mod event;
+pub(crate) mod evidence;
 pub(crate) mod file;
 mod gaps;
 mod growth;

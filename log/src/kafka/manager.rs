@@ -14,6 +14,7 @@ use kseg_io_backends::IoError;
 use tracing::warn;
 
 use self::move_partition::Moves;
+use crate::embedded::hooks;
 use crate::error::{Error, Result, TopicProblem};
 use crate::kafka::config::topics_file::{TOPICS, Topic, problem};
 use crate::kafka::config::{BrokerConfig, LogConfig};
@@ -92,7 +93,7 @@ impl LogManager {
         let paths = Vec::from_iter(paths.iter().map(|path| path.as_ref().to_owned()));
         let manager = LogManager::open_in(Mode::Unreplicated, &paths, options)?;
 
-        manager.live().try_for_each(LogDir::start_serving)?;
+        manager.live().try_for_each(hooks::start_serving)?;
         Ok(manager)
     }
 

@@ -19,6 +19,7 @@ use super::side_files::{self, FIRST_ENTRY_LINE};
 use super::transactions::Transactions;
 use crate::error::Error;
 use crate::inspect::gap::{self, Gap, GapStatus, Marks};
+use crate::inspect::read_only::evidence;
 use crate::inspect::read_only::file::Result;
 use crate::inspect::read_only::offloaded::stored_log_start;
 use crate::inspect::read_only::snapshot::FolderStamps;
@@ -206,7 +207,7 @@ impl<'a> Partition<'a> {
     /// Returns whether the checkpoint of a standalone log claims `offsets`, which end at a segment.
     fn is_claimed(&self, offsets: &Range<i64>) -> bool {
         let offsets = Offset::new(offsets.start)..Offset::new(offsets.end);
-        !offsets.is_empty() && gap::is_claimed_by_log(self.backend, self.dir, &offsets)
+        !offsets.is_empty() && evidence::is_claimed_by_log(self.backend, self.dir, &offsets)
     }
 
     /// Returns the end of the manifest's claim, if the last segment has the claimed size. The manifest's own check then skips it.
@@ -222,7 +223,7 @@ impl<'a> Partition<'a> {
 
     /// Returns whether a log that makes no gaps has reached `end` after the last sync that it has recorded.
     fn has_passed_claim(&self, end: i64) -> bool {
-        gap::gapless_end(self.backend, self.dir).is_some_and(|claimed| end > claimed.get())
+        evidence::gapless_end(self.backend, self.dir).is_some_and(|claimed| end > claimed.get())
     }
 
     /// Reports the loss of the snapshot that knows the producers of deleted segments.

@@ -1,6 +1,6 @@
 //! Validated iteration over the batches of one segment.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use kseg_format::{BatchHeader, Offset, Timestamp};
 use kseg_io_backends::Backend;
@@ -11,7 +11,8 @@ use super::hints::{self, IndexEntry};
 use super::layout::SegmentFile;
 use super::partition::Partition;
 use super::scanner::{ScanError, Scanner, Step};
-use crate::inspect::gap::gapless_end;
+use crate::inspect::read_only::evidence::gapless_end;
+use crate::sync::env::OnceLock;
 
 /// An open segment and a position in it.
 #[derive(Debug)]
@@ -25,6 +26,8 @@ pub(super) struct Cursor {
     floor_position: u64,
     /// The result of [`gapless_end`], which is read at the first gap.
     gapless_end: OnceLock<Option<Offset>>,
+    /// Whether the segment is read without its folder.
+    is_file: bool,
     /// Whether offsets may be too far from the base offset for an index.
     is_copy: bool,
     /// The position at which the cursor was opened, and the index entries consulted to find it.
@@ -43,7 +46,8 @@ impl Cursor {
             scanner,
             floor: segment.base,
             floor_position: 0,
-            gapless_end: if partition.is_file { OnceLock::from(None) } else { OnceLock::new() },
+            gapless_end: OnceLock::new(),
+            is_file: partition.is_file,
             is_copy: partition.is_copy,
             opened_at: 0,
             index_entry: None,
@@ -199,7 +203,7 @@ impl Cursor {
     ///
     /// No later batch or segment reveals a raised base offset at the end of the log.
     fn is_raised(&self, header: &BatchHeader) -> bool {
-        if !self.is_active() || self.scanner.position() != self.floor_position {
+        if self.is_file || !self.is_active() || self.scanner.position() != self.floor_position {
             return false;
         }
 

@@ -9,7 +9,8 @@ use super::event::ReadWarning;
 use super::hints;
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
-use crate::inspect::gap::{Gap, GapStatus, Marks, is_claimed_by_log};
+use crate::inspect::gap::{Gap, GapStatus, Marks};
+use crate::inspect::read_only::evidence::is_claimed_by_log;
 
 /// Checks for segments missing before the first one.
 pub(super) fn at_start(partition: &Partition, layout: &Layout) -> Option<ReadWarning> {
