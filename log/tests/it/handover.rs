@@ -146,6 +146,18 @@ fn a_truncation_by_the_next_owner_is_no_loss() {
 }
 
 #[test]
+fn a_kill_during_the_shutdown_leaves_the_manifest_in_force() {
+    let disk = Arc::new(PowerLoss::new());
+    let opened = Opened::by(Owner::Dir, &disk).unwrap();
+    opened.fill();
+
+    let killed = Arc::new(disk.after(Loss::Nothing));
+    killed.names().write(&Path::new(ROOT).join(".kafka_cleanshutdown"), &[], true).unwrap();
+    edit(&killed, 6, |bytes| bytes.truncate(BATCH));
+    assert!(matches!(count(Owner::Dir, &killed), Err(kseg_log::Error::Lost { .. })));
+}
+
+#[test]
 fn bytes_after_the_end_of_a_closed_log_hide_no_loss() {
     let disk = Arc::new(PowerLoss::new());
     let opened = Opened::by(Owner::Log, &disk).unwrap();

@@ -11,8 +11,10 @@ use super::hidden_encodings::seal_in_marker;
 use super::topic_changes::ChangeLog;
 
 /// Returns the seal in the clean shutdown marker or, if there is no marker, in `kseg-topics.changes`.
+///
+/// An interrupted shutdown can leave an empty marker, which does not count.
 pub(crate) fn parse(marker: Option<&[u8]>, changes: &[u8]) -> Option<u64> {
-    match marker {
+    match marker.filter(|marker| !marker.is_empty()) {
         Some(marker) => seal_in_marker(marker),
         None => ChangeLog::parse_seal(changes),
     }
