@@ -24,7 +24,7 @@ impl Wal {
         let mut options = OpenOptions::new(backend);
         options.config.segment_bytes = 64 << 20;
 
-        let log = Log::open_unreplicated(&folder.join("wal-0"), options)?;
+        let log = Log::open_unreplicated(folder.join("wal-0"), options)?;
         eprint!("{}", log.load_report());
         Ok(Wal { log: Arc::new(log) })
     }

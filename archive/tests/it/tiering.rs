@@ -281,7 +281,7 @@ fn retention_outside_the_store_keeps_an_offloaded_partition() {
     let options = kseg_log::OpenOptions::new(kseg_io_backends::open("std").unwrap());
     let config = kseg_log::LogConfig { retention_bytes: 0, ..Default::default() };
     let log = kseg_log::Log::open_replica(
-        &fixture.path("data/events-0"),
+        fixture.path("data/events-0"),
         kseg_log::OpenOptions { config, ..options },
     )
     .unwrap();

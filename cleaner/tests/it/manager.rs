@@ -66,7 +66,7 @@ impl Pool {
             ..OpenOptions::new(self.backend.clone())
         };
         let log =
-            Arc::new(Log::open_replica(&PathBuf::from(format!("{dir}/t-{partition}")), options).unwrap());
+            Arc::new(Log::open_replica(PathBuf::from(format!("{dir}/t-{partition}")), options).unwrap());
         self.manager.add(Path::new(dir), log.clone()).unwrap();
         log
     }

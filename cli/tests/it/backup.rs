@@ -148,7 +148,7 @@ fn a_store_and_its_backup_reject_a_record_above_the_limit_alone() {
 fn copies_have_the_logged_configuration_of_a_running_directory() {
     let fixture = Fixture::new();
     let options = kseg_log::LogDirOptions::new(kseg_io_backends::open("std").unwrap());
-    let dir = kseg_log::LogDir::open_replica(&fixture.path("d"), options).unwrap();
+    let dir = kseg_log::LogDir::open_replica(fixture.path("d"), options).unwrap();
     dir.create_topic("t", 66, []).unwrap();
 
     let configure = |index, bytes| {

@@ -155,7 +155,7 @@ fn status_and_plan_change_nothing() {
     std::fs::remove_file(at.join("data/.kafka_cleanshutdown")).expect("a marker");
     inspect();
     let backend = kseg_io_backends::open("std").expect("std backend");
-    let dir = LogDir::open_replica(&at.join("data"), LogDirOptions::new(backend)).expect("a directory");
+    let dir = LogDir::open_replica(at.join("data"), LogDirOptions::new(backend)).expect("a directory");
     let open = dir.get(&TopicPartition::new("t", 0)).expect("a log").expect("a partition");
     assert!(bad(at, &["clean", "run", "data", "--write"], 1).contains("lock"));
     inspect();
@@ -499,7 +499,7 @@ fn status_of_a_trimmed_log_shows_no_reversed_range() {
     let at = folder.path();
     good(at, &["append", "data/t-0"], &b"a line\n".repeat(20));
     let backend = kseg_io_backends::open("std").expect("std backend");
-    let dir = LogDir::open_replica(&at.join("data"), LogDirOptions::new(backend)).expect("a directory");
+    let dir = LogDir::open_replica(at.join("data"), LogDirOptions::new(backend)).expect("a directory");
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
     log.update_high_watermark(log.log_end_offset());
     log.delete_records_before(Some(Offset::new(11))).expect("trimmed");

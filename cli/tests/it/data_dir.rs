@@ -129,7 +129,7 @@ fn read_only_commands_change_nothing() {
     fs::write(at.join(MARKER), marker).expect("a marker");
     // While the directory is locked.
     let backend = kseg_io_backends::open("std").expect("std backend");
-    let held = LogDir::open_replica(&at.join("data"), LogDirOptions::new(backend)).expect("a directory");
+    let held = LogDir::open_replica(at.join("data"), LogDirOptions::new(backend)).expect("a directory");
     assert!(bad(at, &["topics", "delete", "data", "a"], 1).contains(".lock"));
     inspect();
     held.shutdown().expect("closed");

@@ -33,7 +33,7 @@ fn options() -> LogDirOptions {
 fn running() -> (Fixture, LogDir) {
     let f = Fixture::new();
     let dir =
-        LogDir::open_replica(&f.path("live"), LogDirOptions { journal_bytes: Some(8 << 20), ..options() })
+        LogDir::open_replica(f.path("live"), LogDirOptions { journal_bytes: Some(8 << 20), ..options() })
             .unwrap();
     dir.create_topic("t", 2, [("retention.ms", "-1")]).unwrap();
     let logs = [0, 1].map(|n| dir.get_or_create(&TopicPartition::new("t", n), None).unwrap());
@@ -234,7 +234,7 @@ fn a_manager_replays_and_a_standalone_log_refuses() {
     std::os::unix::fs::symlink(f.path("d/t-0"), f.path("links/t-0")).unwrap();
     for path in ["d/t-0", "links/t-0"] {
         let error =
-            Log::open_replica(&f.path(path), OpenOptions::new(Arc::new(StdBackend::new()))).unwrap_err();
+            Log::open_replica(f.path(path), OpenOptions::new(Arc::new(StdBackend::new()))).unwrap_err();
         assert_has(&error.to_string(), "kseg repair --write");
     }
     drop(LogManager::open_replica(&[f.path("d"), f.path("empty")], &options()).unwrap());

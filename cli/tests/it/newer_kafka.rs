@@ -97,7 +97,7 @@ fn cleanup(f: &Fixture, overrides: &[(&str, &str)]) -> (i64, bool) {
 /// Opens a partition for writing, and returns the error.
 fn open_error(f: &Fixture, dir: &str, topic: &str, partition: i32) -> Option<String> {
     let options = kseg_log::LogDirOptions::new(Arc::new(StdBackend::new()));
-    let opened = kseg_log::LogDir::open_replica(&f.path(dir), options)
+    let opened = kseg_log::LogDir::open_replica(f.path(dir), options)
         .and_then(|dir| dir.get(&TopicPartition::new(topic, partition)).map(|log| assert!(log.is_some())));
     opened.err().map(|error| error.to_string())
 }

@@ -418,7 +418,7 @@ fn a_renamed_log_rolls_and_closes_in_its_own_folder() {
     let root = tempfile::tempdir().expect("a directory");
     let open = |name| {
         let options = kseg_log::OpenOptions::new(real_files::backend());
-        Log::open_replica(&root.path().join(name), options).expect("opened")
+        Log::open_replica(root.path().join(name), options).expect("opened")
     };
     let log = open("t-0");
     lead(&log, 2, 1, 100);

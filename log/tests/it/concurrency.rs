@@ -164,7 +164,7 @@ fn deleting_a_partition_during_a_flush_is_not_an_error() {
                 held_sync(backend, "the deletion waits for the flush");
             let scheduler = ThreadScheduler::start().expect("a thread");
             let options = LogDirOptions { scheduler, ..LogDirOptions::new(Arc::new(watched)) };
-            let data = LogDir::open_replica(&dir.join("data"), options).expect(spec);
+            let data = LogDir::open_replica(dir.join("data"), options).expect(spec);
             let (going, staying) = (TopicPartition::new("t", 0), TopicPartition::new("t", 1));
             let log = data.get_or_create(&going, None).expect(spec);
             lead(&log, 1, 1, 100);

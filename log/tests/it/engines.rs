@@ -136,7 +136,7 @@ fn unsupported_direct_io_is_reported_at_open() {
             }
         };
         let error =
-            Log::open_replica(&tmpfs.path().join("t-0"), OpenOptions::new(backend)).expect_err("no log");
+            Log::open_replica(tmpfs.path().join("t-0"), OpenOptions::new(backend)).expect_err("no log");
         for part in ["direct", "STATX_DIOALIGN", "/dev/shm", "t-0/"] {
             assert!(error.to_string().contains(part), "{spec}: {part:?} is missing in {error}");
         }

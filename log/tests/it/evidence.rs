@@ -14,6 +14,8 @@ use crate::support::*;
 /// The size of each batch. Its record is mostly zeros, so that any damage can look like a torn write.
 const BATCH: usize = 1100;
 
+type Damage = fn(&Bench);
+
 fn open(bench: &Bench) -> Result<Log> {
     Log::open_unreplicated(&bench.dir, bench.options())
 }
@@ -78,7 +80,7 @@ fn assert_refused_until_repair(bench: &Bench, case: &str) {
 
 #[test]
 fn after_a_kill_any_loss_of_synced_records_needs_a_repair() {
-    let cases: [(&str, fn(&Bench), &[i64]); 9] = [
+    let cases: [(&str, Damage, &[i64]); 9] = [
         ("a flipped bit", |bench| edit(bench, 6, |bytes| bytes[100] ^= 1), &[6]),
         ("a zeroed sector", |bench| edit(bench, 6, |bytes| bytes[1024..1536].fill(0)), &[7]),
         ("a zeroed end", |bench| edit(bench, 6, |bytes| bytes[2 * BATCH..].fill(0)), &[8]),

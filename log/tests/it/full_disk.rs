@@ -493,7 +493,7 @@ fn a_directory_opens_with_a_lower_retention_on_a_full_disk() {
     disk.fill();
 
     let bench = Bench::on(disk.backend(), &[("retention.ms", "1")]);
-    let dir = LogDir::open_replica(&disk.root(), options(&bench)).unwrap();
+    let dir = LogDir::open_replica(disk.root(), options(&bench)).unwrap();
     let log = dir.get(&p(0)).unwrap().unwrap();
     log.advance_high_watermark(Offset::new(1));
 

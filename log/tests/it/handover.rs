@@ -14,6 +14,8 @@ const FOLDER: &str = "/data/t-0";
 /// The size of each batch. Its record is mostly zeros, so that any damage can look like a torn write.
 const BATCH: usize = 1100;
 
+type Damage = fn(&PowerLoss);
+
 #[derive(Clone, Copy, Debug)]
 enum Owner {
     Log,
@@ -87,7 +89,7 @@ fn lose_segment(disk: &PowerLoss, base: i64) {
 
 #[test]
 fn each_owner_notices_what_the_previous_one_has_lost() {
-    let cases: [(&str, fn(&PowerLoss)); 5] = [
+    let cases: [(&str, Damage); 5] = [
         ("a zeroed sector", |disk| edit(disk, 6, |bytes| bytes[1024..1536].fill(0))),
         ("two lost batches", |disk| edit(disk, 6, |bytes| bytes.truncate(BATCH))),
         ("the first segment", |disk| lose_segment(disk, 0)),
@@ -104,7 +106,7 @@ fn each_owner_notices_what_the_previous_one_has_lost() {
         opened.fill();
         let killed = disk.after(Loss::Nothing);
         opened.close();
-        let copy = || Arc::new(if is_killed { &killed } else { &*disk }.after(Loss::Nothing));
+        let copy = || Arc::new(if is_killed { &killed } else { &disk }.after(Loss::Nothing));
 
         for reader in OWNERS {
             let owners = format!("from {writer:?} to {reader:?}, killed: {is_killed}");

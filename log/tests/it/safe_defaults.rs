@@ -213,7 +213,7 @@ fn a_second_process_cannot_open_the_log() {
     };
     let bench = Bench::below(data.path(), backend, &[]);
     let log = open(&bench);
-    Log::open_replica(&data.path().join("sibling-0"), bench.options()).unwrap().close().unwrap();
+    Log::open_replica(data.path().join("sibling-0"), bench.options()).unwrap().close().unwrap();
     assert_excluded();
     log.close().unwrap();
     let _dir = LogDir::open_replica(data.path(), options(&bench)).unwrap();

@@ -97,7 +97,7 @@ impl Broker {
 
     fn open(&self) -> LogDir {
         LogDir::open_replica(
-            &self.path(""),
+            self.path(""),
             LogDirOptions { sources: self.sources.clone(), ..LogDirOptions::new(backend()) },
         )
         .unwrap()

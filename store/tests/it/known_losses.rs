@@ -15,6 +15,7 @@ use crate::topics::{builder, first, offsets, open, with_fixed_schedule};
 const JOURNAL: [&str; 2] = ["kseg-journal.0", "kseg-journal.1"];
 
 type Files = BTreeMap<PathBuf, Vec<u8>>;
+type Edit = fn(&mut Files);
 
 fn value(offset: u64, len: usize) -> Vec<u8> {
     let mut value = format!("<record {offset}>").into_bytes();
@@ -60,7 +61,7 @@ fn position_of(file: &[u8], offset: u64) -> usize {
     file.windows(text.len()).position(|bytes| bytes == text.as_bytes()).unwrap()
 }
 
-fn change(disk: &dyn Backend, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
+fn change(disk: &dyn Backend, name: &str, change: impl FnOnce(&mut [u8])) {
     let path = Path::new("/data").join(name);
     let mut bytes = disk.names().read(&path, u64::MAX).unwrap().unwrap();
     change(&mut bytes);
@@ -73,13 +74,13 @@ fn remove(disk: &dyn Backend, names: &[&str]) {
     }
 }
 
-fn flip_last_record(journal: &mut Vec<u8>) {
+fn flip_last_record(journal: &mut [u8]) {
     let position = position_of(journal, 9);
     journal[position] ^= 1;
 }
 
 /// Zeroes a sector of the last record, as a power loss can.
-fn tear_last_record(journal: &mut Vec<u8>) {
+fn tear_last_record(journal: &mut [u8]) {
     let sector = position_of(journal, 9).next_multiple_of(512);
     journal[sector..sector + 512].fill(0);
 }
@@ -226,7 +227,7 @@ fn copy_of(files: &Files) -> Arc<PowerLoss> {
 #[test]
 fn a_copy_that_lacks_only_its_newest_records_opens() {
     with_fixed_schedule(|| {
-        let cases: [(u64, fn(&mut Files), Range<u64>); 3] = [
+        let cases: [(u64, Edit, Range<u64>); 3] = [
             (0, |files| shorten(files, 20, 23), 23..25),
             (0, |files| remove_segment(files, 20), 20..25),
             (
@@ -254,7 +255,7 @@ fn a_copy_that_lacks_only_its_newest_records_opens() {
 #[test]
 fn a_moved_store_is_refused_after_any_other_loss() {
     with_fixed_schedule(|| {
-        let cases: [(u64, fn(&mut Files)); 11] = [
+        let cases: [(u64, Edit); 11] = [
             (0, |files| remove_segment(files, 0)),
             (0, |files| remove_segment(files, 10)),
             (0, |files| shorten(files, 10, 15)),

@@ -24,7 +24,7 @@ fn unpack() -> (TempDir, PathBuf) {
 
 fn open(root: &Path) -> (LogDir, Arc<Log>) {
     let options = LogDirOptions::new(kseg_io_backends::open("std").unwrap());
-    let dir = LogDir::open_replica(&root.join("replica"), options).unwrap();
+    let dir = LogDir::open_replica(root.join("replica"), options).unwrap();
     let log = dir.get(&TopicPartition::new("events", 0)).unwrap().unwrap();
     (dir, log)
 }

@@ -30,7 +30,7 @@ fn a_killed_log_with_stamped_indexes_finds_each_time() {
     let root = unpack_release(RELEASE, "standalone");
     let options = OpenOptions::new(kseg_io_backends::open("std").unwrap());
 
-    let log = Log::open_unreplicated(&root.path().join("standalone/events-0"), options).unwrap();
+    let log = Log::open_unreplicated(root.path().join("standalone/events-0"), options).unwrap();
 
     assert!(log.active_base_offset().unwrap() > Offset::ZERO);
     for n in 0..100 {

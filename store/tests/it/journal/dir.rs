@@ -283,7 +283,7 @@ fn a_damaged_journal_is_refused_and_kept() {
 #[test]
 fn a_partition_is_not_opened_alone_before_the_replay() {
     let error =
-        Log::open_replica(&path("t-0"), kseg_log::OpenOptions::new(crashed(Loss::Everything))).unwrap_err();
+        Log::open_replica(path("t-0"), kseg_log::OpenOptions::new(crashed(Loss::Everything))).unwrap_err();
     assert!(error.to_string().contains("journal"), "{error}");
 }
 

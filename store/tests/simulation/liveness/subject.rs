@@ -121,7 +121,7 @@ impl Subject {
             Owner::Program => {
                 let mut options = OpenOptions::new(backend.clone());
                 options.config = LogConfig::from_pairs(pairs(settings))?;
-                Arc::new(Log::open_unreplicated(&topic.dir(), options)?)
+                Arc::new(Log::open_unreplicated(topic.dir(), options)?)
             }
         };
 
