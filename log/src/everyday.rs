@@ -165,9 +165,11 @@ impl Log {
     /// ```
     /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
     /// # let log = fixture::log(&["a", "b", "c"])?;
-    /// // The log has one segment, whose records are older than `retention.ms`.
-    /// assert_eq!(log.delete_old_segments()?.deleted, 0); // they are not committed yet
-    /// log.advance_high_watermark(log.log_end_offset());
+    /// // The log has one segment, whose records are from 1970.
+    /// log.sync()?;
+    /// assert_eq!(log.delete_old_segments()?.deleted, 0); // nothing expires by default
+    ///
+    /// log.update_config(kseg_log::LogConfig::from_pairs([("retention.ms", "86400000")])?)?;
     /// assert_eq!(log.delete_old_segments()?.deleted, 1);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```

@@ -33,8 +33,11 @@ fn log_on(backend: Arc<dyn Backend>) -> Arc<Log> {
     let mut options = model::open_options(backend);
     options.config.index_interval_bytes = 0;
     Arc::new(
-        Log::open_replica(Path::new("/t-0"), OpenOptions { caller_stores_offsets: true, ..options })
-            .expect("a log"),
+        Log::open_replica(
+            Path::new("/t-0"),
+            kseg_log::OpenOptions { caller_stores_offsets: true, ..options },
+        )
+        .expect("a log"),
     )
 }
 

@@ -23,6 +23,7 @@ pub mod store_guide {}
 #[doc = "[cli#backup]: #file 'docs/cli.md in the repository'"]
 #[doc = "[manifest/writer]: #file 'log/src/formats/manifest/writer.rs in the repository'"]
 #[doc = "[on-disk-format#manifest]: #file 'docs/on-disk-format.md in the repository'"]
+#[doc = "[on-disk-format#small-files]: #file 'docs/on-disk-format.md in the repository'"]
 #[doc = "[store-guide#back-up-and-restore]: crate::guides::store_guide#back-up-and-restore"]
 #[doc = "[store-guide#run-without-an-operator]: crate::guides::store_guide#run-without-an-operator"]
 #[doc = "[upgrading]: #file 'docs/upgrading.md in the repository'"]
