@@ -20,7 +20,7 @@ use object_store::{ObjectStoreExt, PutMode, PutPayload};
 pub(crate) use self::listing::SIZE_REQUESTS;
 pub(crate) use self::patience::{Backoff, PATIENCE, SHORT_PATIENCE};
 use self::patience::{Failure, RETRY_PAUSE};
-use crate::error::{chain, is_permanent, is_rejected};
+use crate::error::{chain, is_permanent, is_rejected, is_throttled};
 use crate::executor::{Executor, poll, poll_or_park};
 use crate::sync::{AtomicBool, Instant, Mutex, Ordering, park_timeout, sleep};
 use crate::url::Location;
@@ -48,11 +48,13 @@ pub(crate) struct Bucket {
     /// The number by which tests divide the fixed waits.
     pub(crate) wait_divisor: u32,
     /// The time for which [`Bucket::retry`] repeats a failed request.
-    pub(crate) patience: Duration,
+    patience: Duration,
+    /// The same time for a throttled request that would otherwise not be repeated.
+    throttle_patience: Duration,
     /// Called once for a request that keeps failing.
     pub(crate) on_retry: fn(&Error),
     pub(crate) part_bytes: usize,
-    /// Whether [`Bucket::send`] repeats requests.
+    /// Whether [`Bucket::send`] repeats all failed requests, and not only throttled ones.
     is_writer: bool,
     executor: Arc<Executor>,
     activity: Arc<Activity>,
@@ -89,6 +91,7 @@ impl Bucket {
             tables: Arc::default(),
             wait_divisor: 1,
             patience: Duration::ZERO,
+            throttle_patience: SHORT_PATIENCE,
             on_retry: |error| tracing::warn!(%error, "retrying"),
             part_bytes: PART_BYTES,
             is_writer: false,
@@ -222,7 +225,7 @@ impl Bucket {
 
     /// Deletes the objects in `names`. After an error, `names` holds those that may still exist.
     pub(crate) fn delete(&self, names: &mut BTreeSet<String>) -> Result<()> {
-        let mut attempt = || {
+        self.repeat(|| {
             if names.is_empty() {
                 return Ok(());
             }
@@ -246,8 +249,7 @@ impl Bucket {
 
             names.retain(|name| failure.is_some() && !deleted.contains(&self.location.path(name)));
             failure.map_or(Ok(()), Err)
-        };
-        if self.is_writer { self.retry(attempt) } else { attempt() }
+        })
     }
 }
 
@@ -313,7 +315,13 @@ impl Location {
             error,
             object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. }
         );
-        Error::Request { object: self.url_of(name), cause, is_denied, is_permanent: is_permanent(error) }
+        Error::Request {
+            object: self.url_of(name),
+            cause,
+            is_denied,
+            is_permanent: is_permanent(error),
+            is_throttled: is_throttled(error),
+        }
     }
 
     fn read_error(&self, name: &str, error: &object_store::Error) -> Error {
@@ -334,7 +342,7 @@ impl Location {
         let reply = match self.store.get_opts(&path, options).await {
             Ok(reply) => reply,
             // A range beyond the end has no error type of its own.
-            Err(error @ object_store::Error::Generic { .. }) if range.is_some() => {
+            Err(error @ object_store::Error::Generic { .. }) if range.is_some() && !is_throttled(&error) => {
                 return match self.store.head(&path).await {
                     Ok(meta) if meta.size < limit => Ok((Bytes::new(), meta.size)),
                     _ => Err(self.read_error(name, &error)),
@@ -350,7 +358,17 @@ impl Location {
     }
 
     pub(crate) async fn size(&self, name: &str) -> Result<u64> {
-        Ok(self.store.head(&self.path(name)).await.map_err(|error| self.read_error(name, &error))?.size)
+        let path = self.path(name);
+        let meta = match self.store.head(&path).await {
+            // The reply to `HEAD` has no error code, which could show that the request was only throttled.
+            Err(error)
+                if is_rejected(&error) || matches!(error, object_store::Error::PermissionDenied { .. }) =>
+            {
+                self.store.get(&path).await.map(|reply| reply.meta)
+            }
+            meta => meta,
+        };
+        Ok(meta.map_err(|error| self.read_error(name, &error))?.size)
     }
 
     /// Returns the size of an object, or `None` if it does not exist. Some policies make S3 deny such a request.

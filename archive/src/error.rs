@@ -27,6 +27,9 @@ pub enum Error {
         /// Whether the same request would fail again. It is not part of the stable API.
         #[doc(hidden)]
         is_permanent: bool,
+        /// Whether the server has asked for fewer requests. It is not part of the stable API.
+        #[doc(hidden)]
+        is_throttled: bool,
     },
     /// An object that the manifest lists does not exist.
     #[error("{object}: the object is missing{effect}")]
@@ -67,12 +70,16 @@ impl Error {
 
     pub(crate) fn request(object: impl fmt::Display, cause: impl fmt::Display) -> Error {
         let (object, cause) = (object.to_string(), cause.to_string());
-        Error::Request { object, cause, is_denied: false, is_permanent: false }
+        Error::Request { object, cause, is_denied: false, is_permanent: false, is_throttled: false }
     }
 
     /// Returns whether this is a failed request that may succeed if it is repeated.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self, Error::Request { is_permanent: false, .. })
+    }
+
+    pub(crate) fn is_throttled(&self) -> bool {
+        matches!(self, Error::Request { is_throttled: true, .. })
     }
 
     /// Returns the URL of the object if it is missing or damaged.
@@ -115,6 +122,12 @@ impl Error {
 #[cfg_attr(not(feature = "s3"), allow(dead_code, reason = "only S3 servers send it"))]
 pub(crate) struct Rejected(pub(crate) String);
 
+/// A reply that asks for fewer requests, with any status.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+#[cfg_attr(not(feature = "s3"), allow(dead_code, reason = "only S3 servers send it"))]
+pub(crate) struct Throttled(pub(crate) String);
+
 /// Returns `error` and its sources.
 pub(crate) fn chain(error: &object_store::Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
     std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source())
@@ -122,6 +135,10 @@ pub(crate) fn chain(error: &object_store::Error) -> impl Iterator<Item = &(dyn s
 
 pub(crate) fn is_rejected(error: &object_store::Error) -> bool {
     chain(error).any(<dyn std::error::Error>::is::<Rejected>)
+}
+
+pub(crate) fn is_throttled(error: &object_store::Error) -> bool {
+    chain(error).any(<dyn std::error::Error>::is::<Throttled>)
 }
 
 /// Returns whether a request would fail with `error` again.

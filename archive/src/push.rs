@@ -102,7 +102,7 @@ impl Pusher {
     /// Sets the time for which a failed request is repeated once the server has replied during a push. Default: 5 minutes.
     #[must_use]
     pub fn retry_for(mut self, time: Duration) -> Pusher {
-        self.writer.bucket_mut().patience = time;
+        self.writer.bucket_mut().set_patience(time);
         self
     }
 

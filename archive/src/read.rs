@@ -158,6 +158,30 @@ impl Block {
 
 type BlockFilter = dyn Fn(&Block) -> bool + Send + Sync;
 
+/// Consecutive blocks of one object, which one request reads.
+#[derive(Clone)]
+struct BlockRun {
+    /// The name and the size of the object.
+    object: (String, u64),
+    blocks: Vec<Block>,
+}
+
+impl BlockRun {
+    fn fetch(&self, bucket: &Bucket) -> Pending<Chunk> {
+        let BlockRun { object, blocks } = self.clone();
+        let position = blocks[0].position;
+        let range = position..blocks[blocks.len() - 1].end_position();
+
+        fetch(bucket, object, range, move |at, name, bytes| {
+            for block in blocks {
+                let contents = &bytes[(block.position - position) as usize..][..block.contents.size as usize];
+                block.check(at, name, contents)?;
+            }
+            Ok(Chunk { path: at.url_of(name).into(), position, bytes })
+        })
+    }
+}
+
 /// A sequential read of consecutive segments.
 ///
 /// It starts with a single block and then a single request, so that a short read makes no request for nothing.
@@ -170,7 +194,7 @@ pub(crate) struct Scan {
     blocks: Option<VecDeque<Block>>,
     /// Returns `true` for the blocks before the first one to read.
     skip: Option<Box<BlockFilter>>,
-    pending: VecDeque<Pending<Chunk>>,
+    pending: VecDeque<(Pending<Chunk>, BlockRun)>,
     requests: usize,
 }
 
@@ -205,7 +229,11 @@ impl Scan {
                 Ok(false) | Err(_) => break,
             }
         }
-        self.pending.pop_front().map(|request| self.bucket.wait(request)).transpose()
+
+        let Some((started, run)) = self.pending.pop_front() else { return Ok(None) };
+        let bucket = &self.bucket;
+        let mut started = Some(started);
+        bucket.retry_throttled(|| bucket.wait(started.take().unwrap_or_else(|| run.fetch(bucket)))).map(Some)
     }
 
     /// Requests the next block and those that fit in `bytes` with it. Returns `false` at the end.
@@ -226,19 +254,9 @@ impl Scan {
                 continue;
             };
             let count = blocks.partition_point(|block| block.end_position() - position <= bytes).max(1);
-            let (wanted, object) = (
-                Vec::from_iter(blocks.drain(..count)),
-                (segment.name(&self.folder, "log"), segment.log.size),
-            );
-            let range = position..wanted[count - 1].end_position();
-            self.pending.push_back(fetch(&self.bucket, object, range, move |at, name, bytes| {
-                for block in wanted {
-                    let contents =
-                        &bytes[(block.position - position) as usize..][..block.contents.size as usize];
-                    block.check(at, name, contents)?;
-                }
-                Ok(Chunk { path: at.url_of(name).into(), position, bytes })
-            }));
+            let object = (segment.name(&self.folder, "log"), segment.log.size);
+            let run = BlockRun { object, blocks: blocks.drain(..count).collect() };
+            self.pending.push_back((run.fetch(&self.bucket), run));
             self.skip = None;
             return Ok(true);
         }

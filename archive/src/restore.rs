@@ -138,8 +138,10 @@ impl Restore {
     }
 
     /// Sets the time for which a failed request is repeated once the manifest is read. Default: 5 minutes.
+    ///
+    /// Before that, only a throttled request is repeated, for at most 15 seconds.
     pub fn retry_for(mut self, time: Duration) -> Self {
-        self.archive.bucket.patience = time;
+        self.archive.bucket.set_patience(time);
         self
     }
 

@@ -36,7 +36,7 @@ impl Archive {
     pub fn verify(&self, mut progress: impl FnMut(Progress)) -> Result<VerifyReport> {
         let (mut stored, mut intact) = (Stored::finished(&self.bucket)?, BTreeSet::new());
         let (mut bucket, mut state, mut reloads) = (self.bucket.clone(), Progress::default(), 0);
-        bucket.patience = PATIENCE;
+        bucket.set_patience(PATIENCE);
         loop {
             let all = stored.manifest.objects();
             let bytes = all.values().fold(0, |sum, object| object.size.saturating_add(sum));

@@ -51,10 +51,19 @@ impl Bucket {
 
     /// Returns a handle that repeats a request for at most `time`.
     pub(crate) fn with_patience(&self, time: Duration) -> Bucket {
-        Bucket { patience: self.patience.min(time), ..self.clone() }
+        let mut bucket = self.clone();
+        bucket.patience = self.patience.min(time);
+        bucket.throttle_patience = self.throttle_patience.min(time);
+        bucket
     }
 
-    /// Makes requests fail at once until the server replies. A wrong address is then reported without a wait.
+    /// Sets the time for which a failed request is repeated.
+    pub(crate) fn set_patience(&mut self, time: Duration) {
+        self.patience = time;
+        self.throttle_patience = SHORT_PATIENCE.min(time);
+    }
+
+    /// Makes requests fail at once until the server replies or throttles one. A wrong address is then reported without a wait.
     pub(crate) fn expect_reply(&self) {
         // Relaxed: the flags of `activity` publish no data.
         self.activity.has_replied.store(false, Ordering::Relaxed);
@@ -67,9 +76,24 @@ impl Bucket {
 
     /// Returns the time for which a request is repeated now.
     pub(crate) fn current_patience(&self) -> Duration {
+        self.shortened(self.patience)
+    }
+
+    /// Returns the time for which a request that has failed with `error` is repeated now.
+    fn patience_for(&self, error: &Error) -> Duration {
+        let is_unreachable = self.is_writer && !self.activity.has_replied.load(Ordering::Relaxed);
+        let mut patience =
+            if error.is_transient() && !is_unreachable { self.patience } else { Duration::ZERO };
+        if error.is_throttled() {
+            patience = patience.max(self.throttle_patience);
+        }
+        self.shortened(patience)
+    }
+
+    fn shortened(&self, patience: Duration) -> Duration {
         let patience = match self.activity.is_hurried.load(Ordering::Relaxed) {
-            true => self.patience.min(HURRIED_PATIENCE),
-            false => self.patience,
+            true => patience.min(HURRIED_PATIENCE),
+            false => patience,
         };
         patience / self.wait_divisor
     }
@@ -97,15 +121,20 @@ impl Bucket {
         }
     }
 
+    /// Repeats `attempt` only while its requests are throttled.
+    pub(crate) fn retry_throttled<T>(&self, attempt: impl FnMut() -> Result<T>) -> Result<T> {
+        Bucket { patience: Duration::ZERO, ..self.clone() }.retry(attempt)
+    }
+
+    /// Repeats `attempt` while its requests are throttled. A writer also repeats it after other failures.
+    pub(super) fn repeat<T>(&self, attempt: impl FnMut() -> Result<T>) -> Result<T> {
+        if self.is_writer { self.retry(attempt) } else { self.retry_throttled(attempt) }
+    }
+
     /// Records a failed attempt. Returns the pause before the next one, or `None` if the request is given up.
     pub(crate) fn back_off(&self, backoff: &mut Backoff, error: &Error) -> Option<Duration> {
         let first = *backoff.failing_since.get_or_insert_with(Instant::now);
-        let is_unreachable = self.is_writer && !self.activity.has_replied.load(Ordering::Relaxed);
-        if !error.is_transient()
-            || is_unreachable
-            || self.is_cancelled()
-            || first.elapsed() >= self.current_patience()
-        {
+        if self.is_cancelled() || first.elapsed() >= self.patience_for(error) {
             return None;
         }
 
@@ -139,12 +168,12 @@ impl Bucket {
         *pause = (*pause * 2).min(RETRY_PAUSE.1);
     }
 
-    /// Runs a request that may arrive twice. A writer repeats it.
+    /// Runs a request that may arrive twice, and [repeats](Self::repeat) it.
     pub(crate) fn send<T, F>(&self, request: impl FnOnce(Arc<Location>) -> F + Clone) -> Result<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        if self.is_writer { self.retry(|| self.call(request.clone())) } else { self.call(request) }
+        self.repeat(|| self.call(request.clone()))
     }
 }

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | A success that repeats a key with `InternalError` or `SlowDown` | It takes the key for an error. | The word is escaped. |
 //! | A status that rejects the request, or a success that denies every key | Its error has no type. | The error has the source [`Rejected`]. |
+//! | A throttled request | It decides by the status, which can also mean a denial or a missing object. | The error has the source [`Throttled`]. |
 //! | A failed put of data | It sends the data again at once. | The caller repeats it once the server is back. |
 
 use async_trait::async_trait;
@@ -13,11 +14,30 @@ use object_store::client::{
     ReqwestConnector,
 };
 
-use crate::error::Rejected;
+use crate::error::{Rejected, Throttled};
 
 /// The codes with which S3 reports a failed transfer under the status 400.
 const TRANSFER_CODES: [&str; 5] =
     ["RequestTimeout", "IncompleteBody", "BadDigest", "XAmzContentSHA256Mismatch", "ExpiredToken"];
+
+/// The codes that the AWS SDKs treat as throttling, and Cloudflare R2's. S3 can add the prefix `KMS.`.
+const THROTTLING_CODES: [&str; 15] = [
+    "BandwidthLimitExceeded",
+    "EC2ThrottledException",
+    "LimitExceededException",
+    "PriorRequestNotComplete",
+    "ProvisionedThroughputExceededException",
+    "RequestLimitExceeded",
+    "RequestThrottled",
+    "RequestThrottledException",
+    "SlowDown",
+    "ThrottledException",
+    "Throttling",
+    "ThrottlingException",
+    "TooManyRequests",
+    "TooManyRequestsException",
+    "TransactionInProgressException",
+];
 
 #[derive(Debug)]
 pub(super) struct Connector;
@@ -46,28 +66,50 @@ impl HttpService for Service {
         };
 
         let status = response.status();
-        let is_rejected = matches!(status.as_u16(), 400 | 405 | 411 | 413 | 414 | 501);
-        let is_busy = status.is_server_error() || matches!(status.as_u16(), 408 | 429);
-        if is_rejected || (has_data && is_busy) {
-            let body = response.into_body().bytes().await.map_err(without_retry)?;
-            let message = format!("the server replied {status}: {}", String::from_utf8_lossy(&body));
-            let has_code = |code| message.contains(&format!("<Code>{code}</Code>"));
-            return Err(match is_rejected && !TRANSFER_CODES.into_iter().any(has_code) {
-                true => without_retry(Rejected(message)),
-                false => without_retry(std::io::Error::other(message)),
-            });
-        }
-        if !repeats_keys || !status.is_success() {
+        if status.is_success() && !repeats_keys {
             return Ok(response);
         }
 
         let (parts, body) = response.into_parts();
-        let xml = String::from_utf8_lossy(&body.bytes().await?).into_owned();
-        if xml.contains("<Code>AccessDenied</Code>") && !xml.contains("<Deleted>") {
-            return Err(without_retry(Rejected(format!("the server replied: {xml}"))));
+        let body = match body.bytes().await {
+            Err(error) if has_data => return Err(without_retry(error)),
+            body => body?,
+        };
+        let xml = String::from_utf8_lossy(&body);
+        let message = || format!("the server replied {status}: {xml}");
+
+        if matches!(status.as_u16(), 429 | 503) || error_codes(&xml).any(is_throttling) {
+            // The client repeats any request after an error of the kind `Request`.
+            let kind = if has_data { HttpErrorKind::Unknown } else { HttpErrorKind::Request };
+            return Err(HttpError::new(kind, Throttled(message())));
         }
-        Ok(HttpResponse::from_parts(parts, escape_error_words(&xml).into()))
+
+        let is_rejected = matches!(status.as_u16(), 400 | 405 | 411 | 413 | 414 | 501);
+        let denies_every_key = status.is_success()
+            && error_codes(&xml).any(|code| code == "AccessDenied")
+            && !xml.contains("<Deleted>");
+        let has_failed_transfer = error_codes(&xml).any(|code| TRANSFER_CODES.contains(&code));
+        if denies_every_key || (is_rejected && !has_failed_transfer) {
+            return Err(without_retry(Rejected(message())));
+        }
+
+        let is_busy = status.is_server_error() || status.as_u16() == 408;
+        if is_rejected || (has_data && is_busy) {
+            return Err(without_retry(std::io::Error::other(message())));
+        }
+
+        let body = if status.is_success() { escape_error_words(&xml).into() } else { body.into() };
+        Ok(HttpResponse::from_parts(parts, body))
     }
+}
+
+/// Returns the error codes in a reply. That of a deletion has one for each key that has failed.
+fn error_codes(xml: &str) -> impl Iterator<Item = &str> {
+    xml.split("<Code>").skip(1).filter_map(|rest| Some(rest.split_once("</Code>")?.0.trim()))
+}
+
+fn is_throttling(code: &str) -> bool {
+    THROTTLING_CODES.contains(&code.strip_prefix("KMS.").unwrap_or(code))
 }
 
 fn without_retry(error: impl std::error::Error + Send + Sync + 'static) -> HttpError {

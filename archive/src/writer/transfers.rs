@@ -15,7 +15,7 @@ pub(super) use self::repetition::Attempts;
 use self::repetition::{Kind, Request};
 use super::multipart::Multipart;
 use crate::bucket::Bucket;
-use crate::manifest::{Object, PROBE, UploadId, folder_of, probe_name};
+use crate::manifest::{Object, PROBE, UploadId, folder_of};
 use crate::sync::{Instant, rng};
 use crate::url::Location;
 use crate::{Error, Result};
@@ -43,8 +43,7 @@ pub(super) struct Transfers {
     pub(super) doubted: Option<String>,
     /// The folders that were restarted, because the server had lost a multipart upload.
     restarted: BTreeSet<String>,
-    /// The name of the probe, and the duration of its last put.
-    probe: String,
+    /// The duration of the last probe.
     probe_time: Duration,
     /// The time at which a request last started or succeeded.
     last_activity: Instant,
@@ -100,7 +99,6 @@ impl Transfers {
             suspects: suspects.iter().map(|folder| (folder.clone(), false)).collect(),
             doubted: None,
             restarted: BTreeSet::new(),
-            probe: probe_name(),
             probe_time: Duration::ZERO,
             last_activity: Instant::now(),
             has_waited: false,

@@ -1,15 +1,17 @@
 //! The S3 client against a small HTTP server on loopback, for the replies that an object store in memory cannot give.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kseg_archive::{Archive, Error};
+use kseg_archive::{Archive, Cursor, Error};
+use kseg_format::TopicPartition;
 
 use crate::fixture::{Fixture, PART_BYTES, assert_records, fill, partition};
 use crate::records::assert_has;
+use crate::sample::some;
 
 struct Request {
     method: String,
@@ -53,6 +55,12 @@ impl Request {
         reader.read_exact(&mut body).ok()?;
         let key = url.path().splitn(3, '/').nth(2).unwrap_or_default().to_owned();
         Some(Request { method, key, query: url.query_pairs().into_owned().collect(), headers, body })
+    }
+
+    /// Returns the method with the names of the parameters, and the extension of the object.
+    fn kind(&self) -> String {
+        let extension = self.key.rsplit_once('.').unwrap_or_default().1;
+        format!("{} {:?} {extension}", self.method, self.query.keys())
     }
 
     fn has_checksum(&self) -> bool {
@@ -266,4 +274,112 @@ fn a_deletion_that_denies_every_key_is_not_repeated() {
     });
     fixture.edit(|store| fill(&partition(store, "events"), 1));
     assert_has(fixture.archive.push(fixture.path("data")), "AccessDenied");
+}
+
+/// The number of times that the S3 client sends a request before it reports the error.
+const CLIENT_ATTEMPTS: usize = 5;
+
+/// Returns a rule that throttles the first `count` requests of each kind that `selects` accepts.
+fn throttle(reply: Reply, count: usize, selects: impl Fn(&Request) -> bool + Send + 'static) -> Rule {
+    let mut seen = BTreeMap::new();
+    Box::new(move |request| {
+        let earlier = seen.entry(request.kind()).or_insert(0);
+        *earlier += 1;
+        (*earlier <= count && selects(request)).then(|| reply.clone())
+    })
+}
+
+/// Returns the offset that a cursor reaches in `events-0`.
+fn read_to_end(archive: &Archive) -> Result<i64, Error> {
+    let mut cursor = Cursor::open(archive, TopicPartition::new("events", 0))?;
+    while cursor.next_event()?.is_some() {}
+    Ok(cursor.position().get())
+}
+
+#[test]
+fn every_kind_of_request_is_repeated_after_any_throttling() {
+    let replies = [
+        (400, "ThrottlingException"),
+        (403, "RequestThrottled"),
+        (400, "KMS.ThrottlingException"),
+        (409, "SlowDown"),
+        (429, "Other"),
+    ];
+    for (status, code) in some(2, replies) {
+        let mut rule = throttle(error(status, code), 1, |_| true);
+        let (fixture, server) = start("app", move |request| {
+            assert!(request.method != "PUT" || !request.has_checksum(), "a throttled put counts as rejected");
+            rule(request)
+        });
+        assert_pushes(&fixture, &server);
+    }
+}
+
+#[test]
+fn every_reader_outlasts_the_retries_of_the_client() {
+    type Check = fn(&Fixture);
+    type Filter = fn(&Request) -> bool;
+    let is_segment: Filter = |request| request.key.ends_with(".log");
+    let is_manifest: Filter = |request| request.key.ends_with(".json");
+    let is_listing: Filter = |request| request.query.contains_key("list-type");
+    let restore: Check =
+        |fixture| assert_records(partition(&fixture.restored(), "events").read_all().unwrap(), 0..3);
+    let verify: Check = |fixture| assert_eq!(fixture.archive.verify(|_| {}).unwrap().problems.len(), 0);
+    let read: Check = |fixture| assert_eq!(read_to_end(&fixture.archive).unwrap(), 3);
+    let expire: Check = |fixture| fixture.archive.expire_history().unwrap();
+    let push: Check =
+        |fixture| assert_eq!(fixture.archive.push(fixture.path("data")).unwrap().warnings, [""; 0]);
+    let cases = [
+        (restore, is_segment),
+        (restore, is_manifest),
+        (verify, is_segment),
+        (read, is_segment),
+        (read, is_listing),
+        (expire, is_manifest),
+        (push, is_listing),
+    ];
+
+    // Each case mostly waits.
+    std::thread::scope(|scope| {
+        for (check, selects) in cases {
+            scope.spawn(move || {
+                let (fixture, server) = start("app", |_| None);
+                fixture.edit(|store| fill(&partition(store, "events"), 3));
+                fixture.archive.push(fixture.path("data")).unwrap();
+
+                let reply = error(400, "ThrottlingException");
+                server.lock().unwrap().rule = throttle(reply, CLIENT_ATTEMPTS, selects);
+                check(&fixture);
+            });
+        }
+    });
+}
+
+#[test]
+fn a_throttled_request_for_a_size_is_not_taken_for_a_loss() {
+    for status in [400, 403] {
+        let (fixture, server) = start("app", |_| None);
+        fixture.edit(|store| fill(&partition(store, "events"), 3));
+        fixture.archive.push(fixture.path("data")).unwrap();
+
+        // The listing lags, so the restore asks for the size of each object.
+        let mut throttled = BTreeSet::new();
+        server.lock().unwrap().rule = Box::new(move |request| {
+            if request.query.get("prefix").is_some_and(|prefix| prefix.contains("topics")) {
+                return Some((200, "<ListBucketResult></ListBucketResult>".into()));
+            }
+            let is_first = request.method == "HEAD" && throttled.insert(request.key.clone());
+            is_first.then(|| error(status, "RequestThrottled"))
+        });
+        assert_records(partition(&fixture.restored(), "events").read_all().unwrap(), 0..3);
+    }
+}
+
+#[test]
+fn a_reader_gives_up_if_the_throttling_does_not_end() {
+    let (fixture, _) = start("app", |_| Some(error(403, "RequestThrottled")));
+
+    let result = fixture.archive.clone().divide_waits(1000).contents();
+    assert!(matches!(result, Err(Error::Request { is_denied: false, .. })), "{result:?}");
+    assert_has(result, "RequestThrottled");
 }

@@ -1,5 +1,6 @@
 //! The speed and the recurring faults of a client's connection. The times need a simulation.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kseg_archive::object_store::{Error, Result};
@@ -70,6 +71,11 @@ pub(crate) struct Link {
     pub(crate) breaks: Option<(Instant, Duration)>,
     /// The time for which listings lack a new object.
     pub(crate) listing_lag: Duration,
+    /// The time after a put in which another put of the same object fails, as on Cloudflare R2.
+    pub(crate) key_pause: Duration,
+    /// The puts that came within that time.
+    pub(crate) early_puts: Vec<String>,
+    last_puts: BTreeMap<String, Instant>,
     /// The bytes that were sent for the objects of topics, also in requests that have failed.
     pub(crate) sent_bytes: u64,
     /// The number of requests that were disturbed.
@@ -107,6 +113,20 @@ impl Link {
         end.saturating_duration_since(now)
     }
 
+    /// Records a put, and returns whether it comes too soon after the previous one for its object.
+    fn is_early_put(&mut self, request: &str) -> bool {
+        if self.key_pause.is_zero() || !request.starts_with("put ") {
+            return false;
+        }
+        if self.last_puts.get(request).is_some_and(|time| time.elapsed() < self.key_pause) {
+            self.early_puts.push(request.to_owned());
+            return true;
+        }
+
+        self.last_puts.insert(request.to_owned(), Instant::now());
+        false
+    }
+
     /// Returns the fault of a request that has arrived.
     pub(crate) fn judge(&mut self, request: &str, bytes: usize) -> Result<Option<Fault>> {
         self.requests += 1;
@@ -114,6 +134,7 @@ impl Link {
             self.sent_bytes += bytes as u64;
         }
 
+        let is_early = self.is_early_put(request);
         let is_refused =
             |refusal: &&Refusal| request.starts_with(refusal.method) && request.contains(&refusal.object);
         let fault = match self.refusal.as_ref().filter(is_refused) {
@@ -121,6 +142,7 @@ impl Link {
                 Err(Error::PermissionDenied { path: request.to_owned(), source: "403".into() })
             }
             Some(_) => Ok(Some(Fault::Fail)),
+            None if is_early => Ok(Some(Fault::Fail)),
             None if self.outages.as_mut().is_some_and(|outages| outages.hits(request, bytes)) => {
                 Ok(Some(Fault::Fail))
             }

@@ -10,12 +10,14 @@ use std::time::Duration;
 
 use super::{PENDING_REQUESTS_MAX, Sender, Transfers, put};
 use crate::bucket::{Backoff, CANCEL_CHECK, Pending, SHORT_PATIENCE};
-use crate::manifest::{PROBE, folder_of, topic_of};
+use crate::manifest::{PROBE, folder_of, probe_name, topic_of};
 use crate::sync::{Instant, park_timeout};
 use crate::{Error, Result};
 
 /// The number of times in a row that a request fails between two probes before its partition is left out.
 const STRIKES_MAX: u32 = 4;
+/// The shortest time between two puts of one probe. Cloudflare R2 throttles faster writes to a key.
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
 /// The shortest time without any reply after which the running requests count as failed.
 const SILENCE: Duration = Duration::from_secs(5);
 /// The speed of the slowest link, which extends that time. The client's own time limit ends a large request earlier.
@@ -186,6 +188,10 @@ impl Transfers {
             if request.kind != Kind::Unrepeatable {
                 let mut attempts = std::mem::take(&mut request.attempts);
                 let is_repeated = self.judge(folder, &mut attempts, &error, had_outage);
+                if name.ends_with(PROBE) {
+                    attempts.due =
+                        attempts.due.max(Some(Instant::now() + PROBE_PAUSE / self.bucket.wait_divisor));
+                }
                 self.pending[index].attempts = attempts;
                 if is_repeated {
                     continue;
@@ -216,15 +222,15 @@ impl Transfers {
 
     /// Waits until the server accepts a probe. Returns whether one has failed first.
     fn await_server(&mut self) -> Result<bool> {
-        if !self.names.contains(&self.probe) {
-            self.names.push(self.probe.clone());
-        }
-
-        let probe = put(&self.probe, "\n".into());
         let (mut probes, mut started) = (0, Instant::now());
         self.bucket.retry(|| {
             probes += 1;
             started = Instant::now();
+
+            // A new name needs no `PROBE_PAUSE`.
+            let name = probe_name();
+            let probe = put(&name, "\n".into());
+            self.names.push(name);
             self.bucket.call(&probe)
         })?;
         self.probe_time = started.elapsed();

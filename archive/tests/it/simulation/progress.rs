@@ -50,6 +50,7 @@ fn disturb(link: &mut Link, kind: u64, other_id: String, rng: &mut Rng) -> bool 
         }
         _ => link.listing_lag = Duration::from_millis(rng.u64(100..20_000)),
     }
+    link.key_pause = Duration::from_secs(1);
     println!("{link:?}");
     link.refusal.is_some()
 }
@@ -111,6 +112,8 @@ pub(super) fn run(seed: u64) -> Outcome {
     println!("sent {sent_bytes} bytes for {bytes} in {:?}", started.elapsed());
     assert!(sent_bytes <= 2 * bytes, "sent {sent_bytes} bytes for {bytes}");
     assert!(client.state().link.faults > 0 || seed % KINDS == KINDS - 1, "the fault has not occurred");
+    let early_puts = client.state().link.early_puts.clone();
+    assert!(early_puts.iter().all(|put| !put.ends_with("/probe")), "{early_puts:?}");
     if has_failing_topic {
         assert!(store.flush_archive().is_err() || archived_end(&store, "other") >= backlog[1]);
     }
