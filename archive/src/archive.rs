@@ -110,7 +110,7 @@ impl Archive {
     /// Sets the time between the uploads of a store that has this archive, at least 10 ms. Default: 60 seconds.
     ///
     /// A lost disk takes at most the records of one interval and of the upload in progress. Each upload takes one
-    /// request for each partition that has grown, and about six more.
+    /// request for each partition that has grown, and about eight more.
     #[must_use]
     pub fn upload_interval(mut self, interval: Duration) -> Archive {
         self.interval = interval.max(Duration::from_millis(10));

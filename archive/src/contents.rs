@@ -24,6 +24,8 @@ pub struct Contents {
     pub gaps: Vec<Gap>,
     /// Descriptions of an unreadable manifest, an unfinished first upload, and gaps that may not be losses.
     pub warnings: Vec<String>,
+    /// Whether the latest upload has lost its manifest and the copy, so that this is an earlier state.
+    pub is_outdated: bool,
     /// The earlier states, oldest first.
     pub restore_points: Vec<RestorePoint>,
     /// The time for which an earlier state is kept.
@@ -153,6 +155,7 @@ impl Archive {
             topics: ArchivedTopic::all(manifest),
             gaps,
             warnings,
+            is_outdated: stored.is_outdated(),
             restore_points: points.collect(),
             grace_period: Duration::from_millis(history.grace_ms.unsigned_abs()),
             history_bytes: history.bytes,

@@ -28,6 +28,8 @@ struct View {
 impl View {
     fn load(bucket: &Bucket, id: &TopicPartition) -> Result<View> {
         let stored = Stored::require(bucket)?;
+        stored.check_current()?;
+
         let (manifest, TopicPartition { topic: name, partition: index }) = (&stored.manifest, id);
         let key = manifest.by_name().get(name.as_str()).map_or(name.as_str(), |(key, _)| key);
         if manifest.unfinished && manifest.partition(key, *index).is_none() {
@@ -78,7 +80,7 @@ impl Cursor {
         Cursor::new(self.bucket.clone(), self.id.clone(), self.view.clone())
     }
 
-    /// Returns a description of the fallback if the newest manifest is unreadable.
+    /// Returns a description of the fallback if only the copy of the newest manifest is readable.
     pub fn warning(&self) -> Option<String> {
         self.view.borrow().warning.clone()
     }

@@ -5,12 +5,13 @@
 //!
 //! - Manifests are numbered and created, not overwritten. Every object store can refuse to replace an object, and a local
 //!   directory can too.
-//! - The newest manifest is stored twice. An older one lacks the offloaded records, and nothing else would show that a newer
-//!   one existed.
+//! - The newest manifest is stored twice, because an older one lacks the offloaded records. If both are lost, its [`receipt`]
+//!   shows that it existed.
 
 mod history;
 mod left_out;
 mod partition;
+mod receipt;
 mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::history::{History, POINTS_MAX, Pin, Point};
 pub(crate) use self::partition::{BatchId, Cause, Gap, Partition, Segment, overlaps};
+pub(crate) use self::receipt::{RECEIPTS, receipt_name, receipt_sequence};
 pub(crate) use self::stored::{Listed, RELOADS_MAX, Stored, copy_name, manifest_name};
 
 pub(crate) const MANIFESTS: &str = "manifests";

@@ -109,8 +109,8 @@ impl ArchiveManifest {
             |name: &&String| UploadId::of_path(name).is_some_and(|upload| upload.0 > self.sequence);
         let name = listing.keys().find(is_later)?;
         Some(format!(
-            "objects such as {name:?} are newer than the state of {}; an upload is running or was interrupted, or its \
-             manifest was deleted and its records are left out",
+            "objects such as {name:?} are newer than the state of {}; an upload is running or was interrupted, or a \
+             release up to 0.1.5 has made it and its manifest was deleted",
             time_text(self.written_ms)
         ))
     }

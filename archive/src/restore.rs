@@ -128,7 +128,8 @@ impl Restore {
     }
 
     /// Restores the rest if objects are missing or damaged, or records before [`until`](Self::until) are gone. The report
-    /// names the loss. Empty batches take the place of lost records, so that readers pass them. Default: `false`.
+    /// names the loss. Empty batches take the place of lost records, so that readers pass them. If the latest upload has lost
+    /// its manifest and the copy, the previous state is restored. Default: `false`.
     ///
     /// With [`topic`](Self::topic), it also includes the records that were uploaded ahead of the last full upload. Their
     /// transactions may be incomplete.
@@ -259,6 +260,9 @@ impl Restore {
         let (history, mut warnings) = (&stored.manifest.history, Vec::from_iter(stored.warning()));
         let (newest, is_outdated) = (stored.newest, stored.is_outdated());
         let Some(time) = self.as_of.map(to_ms).filter(|&time| time < stored.manifest.written_ms) else {
+            if !self.partial {
+                stored.check_current()?;
+            }
             let latest = stored.manifest.clone();
             return Ok(State { manifest: stored.manifest, newest, warnings, is_outdated, latest });
         };

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::receipt::newest_receipt;
 use super::{ArchiveManifest, MANIFESTS};
 use crate::blocks::crc32c;
 use crate::bucket::{Bucket, SHORT_PATIENCE};
@@ -16,6 +17,8 @@ use crate::{Error, Result};
 
 const VERSION: u32 = 2;
 const SIZE_MAX: u64 = 1 << 30;
+/// The limit for the sequence number in a name.
+pub(super) const SEQUENCE_END: u64 = 1 << 62;
 /// The number of times that a reader starts again because a writer has replaced the manifest.
 pub(crate) const RELOADS_MAX: usize = 100;
 /// The number of pauses for a listing that shows only deleted manifests.
@@ -48,7 +51,7 @@ impl Listed {
     pub(crate) fn read(bucket: &Bucket, first: u64) -> Result<Listed> {
         let parse = |name: &str| {
             let (number, rest) = name.strip_prefix(MANIFESTS)?.strip_prefix('/')?.split_once('.')?;
-            let sequence = number.parse().ok().filter(|number| (first..1 << 62).contains(number))?;
+            let sequence = number.parse().ok().filter(|number| (first..SEQUENCE_END).contains(number))?;
             let writer = rest.strip_suffix(".copy").and_then(|hex| u32::from_str_radix(hex, 16).ok());
             let expected =
                 writer.map_or_else(|| manifest_name(sequence), |writer| copy_name(sequence, writer));
@@ -65,9 +68,17 @@ impl Listed {
         Ok(listed)
     }
 
-    /// Lists all manifests, and adds those that directly follow a listing that lags.
+    /// Lists all manifests. Adds a newer one that has a receipt, and those that directly follow a listing that lags.
     fn read_all(bucket: &Bucket) -> Result<Listed> {
         let mut listed = Listed::read(bucket, 0)?;
+
+        // Without any manifest, no earlier state can pass for the newest one.
+        if !listed.0.is_empty()
+            && let Some(committed) = newest_receipt(bucket)?
+            && committed > listed.newest()
+        {
+            listed.0.insert(committed, BTreeMap::new());
+        }
 
         // Only the newest manifest has a copy.
         while listed.0.last_key_value().is_some_and(|(_, names)| names.len() < 2) {
@@ -89,7 +100,7 @@ impl Listed {
 pub(crate) struct Stored {
     pub(crate) manifest: Arc<ArchiveManifest>,
     pub(crate) bytes: Bytes,
-    /// The highest sequence number in the listing. It is above the manifest's if newer ones are unreadable.
+    /// The highest sequence number in the listings. It is above the manifest's if newer ones are lost or damaged.
     pub(crate) newest: u64,
     /// The errors for the objects that were tried first.
     pub(crate) problems: Vec<Error>,
@@ -207,6 +218,16 @@ impl Stored {
     /// Returns whether the newest state is unreadable, so that this is an earlier one.
     pub(crate) fn is_outdated(&self) -> bool {
         self.manifest.sequence < self.newest
+    }
+
+    /// Fails if the newest state is unreadable.
+    pub(crate) fn check_current(&self) -> Result<()> {
+        match self.problems.first() {
+            Some(problem) if self.is_outdated() => Err(problem.clone().with_effect(
+                "the latest upload has no usable manifest; upload again, or restore the previous state with --partial",
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Returns a description of the fallback, if there was one.

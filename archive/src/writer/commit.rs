@@ -4,12 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kseg_log::{Clock, SystemClock};
 
 use super::ledger::Ledger;
 use super::leftovers::Leftovers;
 use crate::bucket::{Bucket, SHORT_PATIENCE};
-use crate::manifest::{ArchiveManifest, Listed, Stored, UploadId, copy_name, manifest_name};
+use crate::manifest::{
+    ArchiveManifest, Listed, Stored, UploadId, copy_name, manifest_name, receipt_name, receipt_sequence,
+};
 use crate::sync::rng;
 use crate::{Error, Result};
 
@@ -199,11 +202,12 @@ impl Head {
             (Err((_, Some(problem))), None) => Err(problem),
             (Err((newest, _)), known) => {
                 let listing = self.bucket.list_data()?;
+                // A probe has the sequence number 0.
+                let follows_manifest = |name: &String| {
+                    UploadId::of_path(name).is_some_and(|id| id.0 > 0) || receipt_sequence(name).is_some()
+                };
                 match known {
-                    // A probe has the sequence number 0.
-                    None if listing.keys().filter_map(|name| UploadId::of_path(name)).all(|id| id.0 == 0) => {
-                        Ok(false)
-                    }
+                    None if !listing.keys().any(follows_manifest) => Ok(false),
                     // The objects show that the prefix was not emptied on purpose.
                     Some(known)
                         if newest <= known.newest
@@ -242,8 +246,13 @@ impl Head {
         self.put_copy(known).map(|()| true)
     }
 
+    /// Stores the receipt of a manifest, and then its copy. A writer that finds the copy therefore need not check the receipt.
     fn put_copy(&self, stored: &Stored) -> Result<()> {
-        self.bucket.put(&copy_name(stored.manifest.sequence, stored.manifest.writer), stored.bytes.clone())
+        let ArchiveManifest { sequence, writer, unfinished, .. } = *stored.manifest;
+        if !unfinished {
+            self.bucket.put(&receipt_name(sequence), Bytes::new())?;
+        }
+        self.bucket.put(&copy_name(sequence, writer), stored.bytes.clone())
     }
 
     /// Stores the copy of the current manifest if it is missing, as after a crash.
@@ -311,10 +320,13 @@ impl Head {
             return Err(self.overtaken());
         }
         self.has_committed = true;
-        if let Some(Stored { manifest: old, .. }) = self.current.replace(new.clone()) {
+        if let Some(Stored { manifest: old, newest, .. }) = self.current.replace(new.clone()) {
             let is_point = new.manifest.history.points.iter().any(|point| point.sequence == old.sequence);
             self.garbage.manifests.extend((!is_point).then(|| manifest_name(old.sequence)));
             self.garbage.manifests.insert(copy_name(old.sequence, old.writer));
+            if !old.unfinished {
+                self.garbage.manifests.insert(receipt_name(newest));
+            }
         }
         self.put_copy(&new)
     }
@@ -373,7 +385,7 @@ impl Head {
                     .any(|&[first, last]| (first..=last).contains(&sequence))
             };
             let is_ours = |upload: UploadId| upload.0 <= self.next_sequence() && !is_unlisted(upload.0);
-            unused.find(&self.bucket, is_ours, is_needed)?;
+            unused.find(&self.bucket, previous.newest, is_ours, is_needed)?;
             self.listed = self.token.is_none().then(|| unused.clone());
         } else if let Some(mut listed) = self.listed.clone() {
             listed.manifests.clear();

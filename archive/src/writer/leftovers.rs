@@ -8,11 +8,12 @@ use object_store::ObjectStoreExt;
 
 use super::multipart::MULTIPART_SUFFIX;
 use crate::bucket::Bucket;
-use crate::manifest::{FILES, MANIFESTS, PROBE, TOPICS, UploadId};
+use crate::manifest::{FILES, MANIFESTS, PROBE, RECEIPTS, TOPICS, UploadId, receipt_sequence};
 use crate::{Error, Result};
 
 #[derive(Clone, Default)]
 pub(super) struct Leftovers {
+    /// The manifests, with their copies and receipts.
     pub(super) manifests: BTreeSet<String>,
     pub(super) objects: BTreeSet<String>,
     /// The temporary files in a `file://` archive, which a listing does not show.
@@ -20,15 +21,22 @@ pub(super) struct Leftovers {
 }
 
 impl Leftovers {
-    /// Adds the objects of the selected uploads that are not needed. Ignores other names.
+    /// Adds the objects of the selected uploads that are not needed, and the receipts before the manifest `newest`. Ignores
+    /// other names.
     pub(super) fn find(
         &mut self,
         bucket: &Bucket,
+        newest: u64,
         selects: impl Fn(UploadId) -> bool,
         is_needed: impl Fn(&str) -> bool,
     ) -> Result<()> {
         let is_ours = |name: &str| UploadId::of_path(name).is_some_and(&selects);
-        self.objects.extend(bucket.list_data()?.into_keys().filter(|name| is_ours(name) && !is_needed(name)));
+        let is_unused = |name: &String| match receipt_sequence(name) {
+            Some(sequence) => sequence < newest,
+            None => is_ours(name) && !is_needed(name),
+        };
+        self.objects.extend(bucket.list_data()?.into_keys().filter(is_unused));
+
         if let Some(root) = &bucket.location.directory {
             let mut folders = Vec::from([TOPICS, FILES, MANIFESTS].map(String::from));
             while let Some(folder) = folders.pop() {
@@ -38,7 +46,7 @@ impl Leftovers {
                         name.rsplit_once('#').is_some_and(|(_, number)| number.parse::<u64>().is_ok());
                     if is_dir {
                         folders.push(path);
-                    } else if is_temporary && (is_ours(&path) || folder == MANIFESTS) {
+                    } else if is_temporary && (is_ours(&path) || folder == MANIFESTS || folder == RECEIPTS) {
                         self.temporary.push(root.join(path));
                     }
                 }
@@ -47,9 +55,9 @@ impl Leftovers {
         Ok(())
     }
 
-    /// Returns whether another writer could still need one of these. No writer needs a probe.
+    /// Returns whether another writer could still need one of these.
     pub(super) fn needs_commit(&self) -> bool {
-        !self.objects.iter().all(|name| name.ends_with(PROBE))
+        !self.objects.iter().all(|name| is_disposable(name))
             || !self.temporary.is_empty()
             || !self.manifests.is_empty()
     }
@@ -60,7 +68,7 @@ impl Leftovers {
         self.temporary.append(&mut other.temporary);
     }
 
-    /// Returns the number of removed objects other than manifests, probes and multipart ids. After an error, the rest stays listed.
+    /// Returns the number of removed objects other than manifests, receipts, probes and multipart ids. After an error, the rest stays listed.
     pub(super) fn remove(&mut self, bucket: &Bucket) -> Result<usize> {
         // A manifest goes first, so that none lists a removed object.
         bucket.delete(&mut self.manifests)?;
@@ -76,7 +84,7 @@ impl Leftovers {
             }
         }
 
-        let is_data = |name: &&String| !name.ends_with(MULTIPART_SUFFIX) && !name.ends_with(PROBE);
+        let is_data = |name: &&String| !name.ends_with(MULTIPART_SUFFIX) && !is_disposable(name);
         let (count, root) = (objects.iter().filter(is_data).count(), bucket.location.directory.as_ref());
         for file in &self.temporary {
             std::fs::remove_file(file).or_else(|error| unless_missing(file, error))?;
@@ -96,6 +104,11 @@ impl Leftovers {
         }
         Ok(count)
     }
+}
+
+/// Returns whether the leftover `name` is a probe or an old receipt, which no writer needs.
+fn is_disposable(name: &str) -> bool {
+    name.ends_with(PROBE) || receipt_sequence(name).is_some()
 }
 
 /// Aborts the multipart upload whose id is stored in the object `note`, unless it has ended.

@@ -19,13 +19,13 @@ fn open(dir: &std::path::Path, client: &Client) -> Store {
 }
 
 #[test]
-fn an_upload_takes_one_request_for_each_partition_and_six_more() {
+fn an_upload_takes_one_request_for_each_partition_and_eight_more() {
     let (client, dir) = (Client::default(), scratch());
     let store = Store::builder().archive(client.default_archive()).open(dir.path()).unwrap();
     let partitions = store.topic_with("events", rolling().partitions(20)).unwrap().partitions();
     store.flush_archive().unwrap();
     partitions.iter().for_each(|one| fill(one, 1));
-    for expected in [26, 1] {
+    for expected in [28, 1] {
         client.state().requests.clear();
         store.flush_archive().unwrap();
         assert_eq!(client.count(""), expected, "{:#?}", client.state().requests);

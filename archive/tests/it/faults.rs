@@ -178,6 +178,6 @@ fn a_killed_process_leaves_an_archive_that_restores_and_continues() {
     assert!(events.end_offset() >= end && store.stats().partitions[0].local_start_offset > 0);
     assert_records(events.read_all().unwrap(), 0..events.end_offset());
     let report = fixture.archive.verify(|_| {}).unwrap();
-    assert_eq!(crate::fixture::files(&fixture.path("bucket")).len(), report.objects + 2);
+    assert_eq!(crate::fixture::files(&fixture.path("bucket")).len(), report.objects + 3);
     assert!(report.problems.is_empty(), "{report:?}");
 }

@@ -182,7 +182,7 @@ fn assert_pushes(fixture: &Fixture, server: &Mutex<Server>) {
 
     let objects = fixture.archive.verify(|_| {}).unwrap().objects;
     let server = server.lock().unwrap();
-    assert_eq!((server.objects.len(), server.uploads.len()), (objects + 2, 0));
+    assert_eq!((server.objects.len(), server.uploads.len()), (objects + 3, 0));
 }
 
 #[test]

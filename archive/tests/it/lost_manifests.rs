@@ -2,12 +2,16 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
+use kseg_archive::Cursor;
+use kseg_format::TopicPartition;
 use kseg_store::Store;
 
 use crate::fixture::{Fixture, MIB, assert_records, files, fill, partition, small_segments};
-use crate::records::{add_keys, assert_has, records, restore};
-use crate::sample::some;
+use crate::records::{add_keys, assert_has, moment, records, restore};
+use crate::sample::{points, some};
+use crate::server::{Client, Fault};
 
 /// Returns the newest manifest and its copy.
 fn newest(fixture: &Fixture) -> [PathBuf; 2] {
@@ -30,7 +34,7 @@ fn the_copy_stands_in_for_a_manifest_with_any_damaged_byte() {
     fixture.push();
     let ([manifest, _], topics) = (newest(&fixture), fixture.archive.contents().unwrap().topics);
     let original = fs::read(&manifest).unwrap();
-    for position in crate::sample::points(0..original.len() as u64, 8) {
+    for position in points(0..original.len() as u64, 8) {
         let mut bytes = original.clone();
         bytes[position as usize] ^= 1;
         fs::write(&manifest, bytes).unwrap();
@@ -58,34 +62,106 @@ fn a_manifest_of_a_later_version_is_not_skipped() {
 }
 
 #[test]
-fn without_both_copies_the_previous_state_applies_and_newer_objects_stay() {
-    let fixture = Fixture::with_history();
-    let states = [0, 1].map(|_| {
-        fixture.change(|store| add_keys(store, "events", 0..3));
-        fixture.push();
-        fixture.change(records)
-    });
-    let objects = fixture.objects("log");
-    newest(&fixture).iter().for_each(|path| fs::write(path, "damaged").unwrap());
-    let (restored, report) = restore(fixture.archive.restorer()).unwrap();
-    assert_eq!((&restored, report.is_complete), (&states[0], false));
-    assert_has(report.warnings, "using the earlier manifest");
-    for _ in 0..2 {
-        fixture.push();
-        assert_eq!(fixture.archived(), states[1]);
-        assert!(objects.iter().all(|object| object.exists()));
+fn without_both_copies_readers_fail_and_newer_objects_stay() {
+    let losses: [fn(&PathBuf); 2] =
+        [|path| fs::write(path, "damaged").unwrap(), |path| fs::remove_file(path).unwrap()];
+    for lose in losses {
+        let fixture = Fixture::with_history();
+        let states = [0, 1].map(|_| {
+            fixture.change(|store| add_keys(store, "events", 0..3));
+            fixture.push();
+            fixture.change(records)
+        });
+        let objects = fixture.objects("log");
+        newest(&fixture).iter().for_each(lose);
+
+        assert_loss_is_reported(&fixture);
+        let (restored, report) = restore(fixture.archive.restorer().partial(true)).unwrap();
+        assert_eq!((&restored, report.is_complete), (&states[0], false));
+        assert_has(report.warnings, "using the earlier manifest");
+
+        for _ in 0..2 {
+            fixture.push();
+            assert_eq!(fixture.archived(), states[1]);
+            assert!(objects.iter().all(|object| object.exists()));
+        }
+        fixture.archive.expire_history().unwrap();
+        assert_eq!(files(&fixture.path("bucket")).len(), fixture.archive.verify(|_| {}).unwrap().objects + 3);
     }
-    fixture.archive.expire_history().unwrap();
-    assert_eq!(files(&fixture.path("bucket")).len(), fixture.archive.verify(|_| {}).unwrap().objects + 2);
+}
+
+fn assert_loss_is_reported(fixture: &Fixture) {
+    let archive = &fixture.archive;
+    assert_has(restore(archive.restorer()).unwrap_err(), "no usable manifest");
+    assert_has(restore(archive.restorer().as_of(moment())).unwrap_err(), "no usable manifest");
+    assert_has(Cursor::open(archive, TopicPartition::new("events", 0)).unwrap_err(), "no usable manifest");
+    assert_has(archive.verify(|_| {}).unwrap().problems, "/manifests/");
+    assert_has(archive.expire_history().unwrap_err(), "upload first");
+    assert!(archive.contents().unwrap().is_outdated);
 }
 
 #[test]
-fn objects_of_a_deleted_manifest_are_reported() {
+fn the_loss_of_uploads_that_stored_no_object_is_reported() {
+    let fixture = Fixture::with_history();
+    fixture.change(|store| add_keys(store, "events", 0..3));
+    fixture.push();
+    let (first, first_time) = (fixture.change(records), moment());
+    fixture.change(|store| add_keys(store, "events", 0..3));
+    fixture.push();
+
+    let kept = files(&fixture.path("bucket/manifests"));
+    for start in [1, 2] {
+        fixture.change(|store| partition(store, "events").delete_before(start).unwrap());
+        assert_eq!(fixture.push().uploaded_segments, 0);
+    }
+    for path in files(&fixture.path("bucket/manifests")).iter().filter(|path| !kept.contains(path)) {
+        fs::remove_file(path).unwrap();
+    }
+
+    assert_loss_is_reported(&fixture);
+    assert_eq!(restore(fixture.archive.restorer().as_of(first_time)).unwrap().0, first);
+}
+
+#[test]
+fn a_push_that_is_killed_at_any_request_leaves_a_whole_state() {
+    let (fixture, base) = (Fixture::new(), Client::default());
+    fixture.change(|store| add_keys(store, "events", 0..3));
+    base.default_archive().push(fixture.path("data")).unwrap();
+    let previous = fixture.change(records);
+    fixture.change(|store| add_keys(store, "events", 0..3));
+    let next = fixture.change(records);
+    let undisturbed = base.fork();
+    undisturbed.default_archive().push(fixture.path("data")).unwrap();
+
+    for request in points(0..undisturbed.count("") as u64, 4) {
+        let client = base.fork();
+        client.inject(request as usize, Fault::Kill);
+        let pusher = client.default_archive().pusher(fixture.path("data")).unwrap();
+        pusher.retry_for(Duration::ZERO).push(|_| {}).unwrap_err();
+
+        let client = client.other();
+        let (restored, report) = restore(client.default_archive().restorer()).unwrap();
+        let expected = if client.manifest() == base.manifest() { &previous } else { &next };
+        assert_eq!((&restored, report.is_complete), (expected, true), "request {request}");
+
+        // This push may have nothing to upload, and still has to leave the receipt.
+        client.default_archive().push(fixture.path("data")).unwrap();
+        client.lose_newest_manifest();
+        assert_has(restore(client.default_archive().restorer()).unwrap_err(), "no usable manifest");
+    }
+}
+
+#[test]
+fn an_archive_without_receipts_restores_and_warns_of_later_objects() {
     let fixture = Fixture::with_history();
     for _ in 0..2 {
         fixture.change(|store| add_keys(store, "events", 0..3));
         fixture.push();
     }
+    fs::remove_dir_all(fixture.path("bucket/files/receipts")).unwrap();
+    let (restored, report) = restore(fixture.archive.restorer()).unwrap();
+    assert_eq!((restored, report.is_complete, report.warnings), (fixture.change(records), true, Vec::new()));
+
     newest(&fixture).iter().for_each(|path| fs::remove_file(path).unwrap());
     assert_has(fixture.archive.verify(|_| {}).unwrap().warnings, "its manifest was deleted");
     assert_has(restore(fixture.archive.restorer()).unwrap().1.warnings, "its manifest was deleted");

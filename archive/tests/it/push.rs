@@ -234,14 +234,16 @@ fn a_restore_up_to_a_time_ends_at_that_record() {
 #[test]
 fn a_missing_or_altered_object_is_reported_by_name() {
     let fixture = pushed();
-    assert_eq!(fixture.archive.verify(|_| {}).unwrap().objects, files(&fixture.path("bucket")).len() - 2);
+    assert_eq!(fixture.archive.verify(|_| {}).unwrap().objects, files(&fixture.path("bucket")).len() - 3);
     let changes: [fn(&mut Vec<u8>); 4] =
         [|bytes| bytes[3] ^= 1, |bytes| bytes.push(0), |bytes| bytes.truncate(1), Vec::clear];
     for object in some(
         2,
-        files(&fixture.path("bucket"))
-            .iter()
-            .filter(|path| !path.starts_with(fixture.path("bucket/manifests"))),
+        files(&fixture.path("bucket")).iter().filter(|path| {
+            ["bucket/manifests", "bucket/files/receipts"]
+                .iter()
+                .all(|own| !path.starts_with(fixture.path(own)))
+        }),
     ) {
         let (original, name) = (fs::read(object).unwrap(), object.display().to_string());
         for change in changes.map(Some).into_iter().chain([None]) {

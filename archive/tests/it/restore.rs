@@ -81,13 +81,13 @@ fn a_partial_restore_continues_its_archive_once_the_loss_is_accepted() {
 fn a_restore_outlasts_an_outage_at_any_request_after_the_manifest() {
     let (fixture, base) = (written(small_segments(), 1500), Client::default());
     base.archive().push(fixture.path("data")).unwrap();
-    for first in 2.. {
+    for first in 3.. {
         let (client, dir) = (base.other(), fixture.path(&format!("restored{first}")));
         client.state().outage = first..first + 5;
         client.archive().divide_waits(100).restorer().until(time(1299)).run(&dir, |_| {}).unwrap();
         assert_records(partition(&Store::open(dir).unwrap(), "events").read_all().unwrap(), 0..1300);
         if client.count("") <= first {
-            assert!(first > 6);
+            assert!(first > 7);
             break;
         }
     }

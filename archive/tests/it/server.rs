@@ -182,6 +182,16 @@ impl Client {
         self.names().into_iter().rfind(|name| name.starts_with("manifests/") && name.ends_with(".json"))
     }
 
+    /// Deletes the newest manifest and its copy.
+    pub(crate) fn lose_newest_manifest(&self) {
+        let manifest = self.manifest().unwrap();
+        for name in
+            self.names().into_iter().filter(|name| name.starts_with(manifest.trim_end_matches("json")))
+        {
+            block_on(self.objects.delete(&name.into())).unwrap();
+        }
+    }
+
     async fn store(self, path: Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
         let result = self.objects.put_opts(&path, payload, options).await?;
         self.registry.lock().unwrap().stored_at.insert(path, env::Instant::now());

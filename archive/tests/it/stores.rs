@@ -61,7 +61,7 @@ pub(crate) fn with_restored<T>(archive: &Archive, check: impl FnOnce(&Store) -> 
 pub(crate) fn assert_exact(client: &Client) {
     let (report, names) = (client.other().archive().verify(|_| {}).unwrap(), client.names());
     assert!(report.problems.is_empty(), "{report:?}");
-    assert_eq!(names.len(), report.objects + 2, "{names:#?}");
+    assert_eq!(names.len(), report.objects + 3, "{names:#?}");
 }
 
 pub(crate) fn try_open(disk: Arc<dyn Backend>, client: &Client) -> Result<Store> {

@@ -79,7 +79,7 @@ impl Prefix {
     fn assert_exact(&self, archive: &Archive) {
         let report = archive.verify(|_| {}).unwrap();
         assert!(report.problems.is_empty(), "{report:?}");
-        assert_eq!(self.objects("").len(), report.objects + 2);
+        assert_eq!(self.objects("").len(), report.objects + 3);
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) struct RestoreArgs {
     /// Leave the older segments of topics with local retention in the archive
     #[arg(long, conflicts_with_all = ["until", "as_of"])]
     keep_offloaded: bool,
-    /// Restore the rest if objects are lost, or records before --until are gone
+    /// Restore the rest if objects or the newest manifest are lost, or records before --until are gone
     #[arg(long)]
     partial: bool,
     /// Repeat a failed request for this long

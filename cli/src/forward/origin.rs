@@ -268,12 +268,14 @@ pub(super) struct Remote {
 impl Remote {
     pub(super) fn open(url: &str, follow: bool) -> Result<Remote> {
         let archive = crate::archive::open(url)?;
-        Ok(Remote {
-            url: url.trim_end_matches('/').to_owned(),
-            contents: archive.contents()?,
-            archive,
-            follow,
-        })
+        let contents = archive.contents()?;
+        if contents.is_outdated {
+            let cause = crate::ui::escape(contents.warnings.join("; "));
+            return Err(Error::Source(format!(
+                "{cause}; upload again, or restore with --partial and forward that"
+            )));
+        }
+        Ok(Remote { url: url.trim_end_matches('/').to_owned(), contents, archive, follow })
     }
 
     /// Returns the newest topic of each name.

@@ -178,6 +178,32 @@ fn every_command_names_lost_records_and_exits_with_1() {
 }
 
 #[test]
+fn every_reader_fails_if_a_finished_push_has_lost_its_manifests() {
+    let (f, url) = pushed();
+    let kept = all(&f.path("bucket/a/manifests"));
+    f.run("append d/events-0", "later\n", 0);
+    f.ok(&format!("archive push d {url}"));
+    for path in all(&f.path("bucket/a/manifests")).into_keys().filter(|path| !kept.contains_key(path)) {
+        fs::remove_file(path).unwrap();
+    }
+
+    assert_has(&f.run(&format!("archive restore {url} r"), "", 1).err, "--partial");
+    assert_has(&f.run(&format!("archive verify {url}"), "", 1).out, "manifests/");
+    assert_has(&f.run(&format!("cat {url}/events-0"), "", 1).err, "no usable manifest");
+    assert_has(&f.ok(&format!("archive ls {url}")).err, "lacks the latest uploads");
+    if cfg!(feature = "forward") {
+        let cluster = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let forward = format!("forward {url} --bootstrap-server {} --dry-run", cluster.local_addr().unwrap());
+        assert_has(&f.run(&forward, "", 1).err, "lacks the latest uploads");
+    }
+
+    f.run(&format!("archive restore {url} r --partial"), "", 1);
+    assert_eq!(f.count("../r/events-0"), 30);
+    f.ok(&format!("archive push d {url}"));
+    assert_eq!(f.ok(&format!("cat {url}/events-0")).out.lines().count(), 31);
+}
+
+#[test]
 fn usage_errors_change_nothing() {
     let (f, url) = pushed();
     let before = all(&f.path(""));

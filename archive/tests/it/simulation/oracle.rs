@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kseg_store::Store;
 
 use crate::fixture::{assert_records, partition};
+use crate::scratch::scratch;
 use crate::server::Client;
 use crate::stores::{CONSUMER, View, view, with_restored};
 
@@ -87,5 +88,18 @@ impl Snapshot {
             );
             Point::read(store).assert_between(self.archived.unwrap_or_default(), self.attempted);
         });
+        self.check_lost_manifest();
+    }
+
+    /// Checks that no earlier manifest passes for the newest one, once that was stored twice.
+    fn check_lost_manifest(&self) {
+        let client = self.client.fork();
+        let count = client.names().len();
+        client.lose_newest_manifest();
+
+        if client.names().len() == count - 2 {
+            let result = client.archive().restore(scratch().path());
+            assert!(result.is_err(), "{result:?}");
+        }
     }
 }
