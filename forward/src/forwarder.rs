@@ -42,6 +42,8 @@ impl Forwarder {
     }
 
     /// Passes a setting to librdkafka, such as `security.protocol` or `compression.type`.
+    ///
+    /// `security.protocol` defaults to `SASL_SSL` if there is a SASL setting, and otherwise to `SSL` if there is a TLS setting.
     pub fn set(mut self, key: impl Into<String>, value: impl Into<String>) -> Forwarder {
         self.settings.set(key.into(), value.into());
         self

@@ -15,9 +15,34 @@ pub(crate) fn validate(settings: &Settings) -> Result<()> {
     common(settings).create_native_config().map(drop).map_err(|error| invalid(settings, error))
 }
 
+/// Returns the `security.protocol` of every connection. Unless the user has set it, any TLS or SASL setting selects TLS.
+pub(super) fn security_protocol(settings: &Settings) -> &str {
+    // librdkafka would take an empty value for plain text.
+    if let Some(protocol) = settings.client.get("security.protocol").filter(|name| !name.is_empty()) {
+        return protocol;
+    }
+
+    let has_setting = |word| settings.client.keys().any(|key| key.split(['.', '_']).any(|part| part == word));
+    if settings.token.is_some() || has_setting("sasl") {
+        "SASL_SSL"
+    } else if has_setting("ssl") {
+        "SSL"
+    } else {
+        "PLAINTEXT"
+    }
+}
+
 /// Converts the error of a client that cannot be created.
 pub(super) fn invalid(settings: &Settings, error: KafkaError) -> Error {
     let message = match error {
+        KafkaError::ClientConfig(_, _, key, _)
+            if key == "security.protocol"
+                && !cfg!(feature = "tls")
+                && !settings.client.contains_key(&key) =>
+        {
+            "a TLS or SASL setting needs the feature `tls`; to connect in plain text, set security.protocol"
+                .to_owned()
+        }
         // The default message has the value.
         KafkaError::ClientConfig(_, cause, key, value) => {
             let cause = cause.replace(&format!("\"{value}\""), "[hidden]");
@@ -46,7 +71,6 @@ fn with_defaults(settings: &Settings, defaults: &[(&str, &str)]) -> ClientConfig
     // A client would otherwise open another connection to push its metrics.
     config.set("enable.metrics.push", "false");
     if settings.token.is_some() {
-        config.set("security.protocol", "SASL_SSL");
         config.set("sasl.mechanism", "OAUTHBEARER");
     }
 
@@ -57,6 +81,7 @@ fn with_defaults(settings: &Settings, defaults: &[(&str, &str)]) -> ClientConfig
         config.set(key, value);
     }
     config.set("bootstrap.servers", &settings.bootstrap);
+    config.set("security.protocol", security_protocol(settings));
     config
 }
 
@@ -125,4 +150,54 @@ pub(super) fn producer(settings: &Settings, options: &ProducerOptions, is_idempo
         config.set("max.in.flight.requests.per.connection", "1");
     }
     config
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_explicit_protocol_sends_tls_or_sasl_settings_in_plain_text() {
+        let cases: [(&[(&str, &str)], &str); 9] = [
+            (&[("compression.type", "zstd")], "PLAINTEXT"),
+            (&[("ssl.ca.location", "ca.pem")], "SSL"),
+            (&[("enable.ssl.certificate.verification", "true")], "SSL"),
+            (&[("ssl.key.pem", "key"), ("security.protocol", "")], "SSL"),
+            (&[("sasl.mechanisms", "PLAIN")], "SASL_SSL"),
+            (&[("sasl.password", "a"), ("ssl.ca.location", "ca.pem")], "SASL_SSL"),
+            (&[("enable.sasl.oauthbearer.unsecure.jwt", "true")], "SASL_SSL"),
+            (&[("sasl.password", "a"), ("security.protocol", "sasl_plaintext")], "sasl_plaintext"),
+            (&[("ssl.ca.location", "ca.pem"), ("security.protocol", "PLAINTEXT")], "PLAINTEXT"),
+        ];
+        for (pairs, expected) in cases {
+            let mut settings = Settings::default();
+            pairs.iter().for_each(|&(key, value)| settings.set(key.into(), value.into()));
+
+            for config in [common(&settings), consumer(&settings, "group", Isolation::Committed, 1)] {
+                assert_eq!(config.get("security.protocol"), Some(expected), "{pairs:?}");
+            }
+        }
+    }
+
+    #[cfg(feature = "tls")]
+    #[test]
+    fn a_forwarder_with_a_login_starts_with_a_tls_handshake() {
+        use std::io::Read;
+
+        const HANDSHAKE_RECORD: [u8; 2] = [0x16, 0x03];
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let store = kseg_store::Store::open(dir.path().join("store")).unwrap();
+        store.topic("events").unwrap();
+
+        let forwarder = crate::Forwarder::new(listener.local_addr().unwrap().to_string())
+            .set("sasl.mechanism", "PLAIN")
+            .set("sasl.username", "app")
+            .set("sasl.password", "made-up");
+        let _forwarding = forwarder.start(&store).unwrap();
+
+        let mut first_bytes = [0; 2];
+        listener.accept().unwrap().0.read_exact(&mut first_bytes).unwrap();
+        assert_eq!(first_bytes, HANDSHAKE_RECORD);
+    }
 }

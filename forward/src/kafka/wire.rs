@@ -109,12 +109,10 @@ impl Connection {
         socket.set_read_timeout(Some(REQUEST * 2))?;
         socket.set_write_timeout(Some(REQUEST))?;
 
-        let protocol = settings.client.get("security.protocol");
-        let stream: Box<dyn Stream> =
-            match protocol.is_some_and(|name| name.eq_ignore_ascii_case("SASL_PLAINTEXT")) {
-                true => Box::new(socket),
-                false => Box::new(tls::connect(settings, host, socket)?),
-            };
+        let stream: Box<dyn Stream> = match tls::is_required(settings) {
+            true => Box::new(tls::connect(settings, host, socket)?),
+            false => Box::new(socket),
+        };
 
         let mut connection = Connection { stream, supported: Vec::new() };
         connection.read_versions()?;
