@@ -12,7 +12,7 @@ mod uuid;
 use std::fmt;
 
 pub use clean_shutdown::CleanShutdown;
-pub use meta_properties::{MetaProperties, parse_properties};
+pub use meta_properties::{MetaProperties, Property, parse_properties, parse_property_text};
 pub use partition_metadata::PartitionMetadata;
 pub use uuid::{Uuid, UuidError};
 

@@ -48,7 +48,7 @@ impl MetaProperties {
     /// directory id is malformed. A missing key is reported at the line after the end of the file.
     pub fn parse(bytes: &[u8]) -> Result<MetaProperties, SmallFileError> {
         let text = latin1(bytes);
-        let entries = properties(&text);
+        let entries = parse_property_text(&text, |_| false);
         let after = Lines::new(&text).count() + 1;
         let find = |key: &str| entries.iter().rev().find(|entry| entry.key == key);
         let error = |line, expected, found| SmallFileError { file: Self::FILE_NAME, line, expected, found };
@@ -119,23 +119,41 @@ impl MetaProperties {
 /// assert_eq!(properties["log.dirs"], "/a,/b");
 /// ```
 pub fn parse_properties(bytes: &[u8]) -> BTreeMap<String, String> {
-    properties(&latin1(bytes)).into_iter().map(|entry| (entry.key, entry.value)).collect()
+    let entries = parse_property_text(&latin1(bytes), |_| false);
+    entries.into_iter().map(|entry| (entry.key, entry.value)).collect()
 }
 
 fn latin1(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
 }
 
-struct Property {
-    key: String,
-    value: String,
-    line: usize,
+/// An entry of a Java properties file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Property {
+    /// The key.
+    pub key: String,
+    /// The value, with its trailing whitespace.
+    pub value: String,
+    /// The value before its escapes were replaced.
+    pub raw_value: String,
+    /// The number of the entry's first line, from 1.
+    pub line: usize,
 }
 
-/// Parses the entries of a Java properties file, in order.
+/// Parses the entries of a Java properties file that is already decoded, in order.
+///
+/// If `is_verbatim` accepts a key, a backslash in its value is an ordinary character, also at the end of the line.
 ///
 /// Source: `java.util.Properties.load`.
-fn properties(text: &str) -> Vec<Property> {
+///
+/// ```
+/// use kseg_format::metadata_files::parse_property_text;
+///
+/// let entries = parse_property_text("password=a\\tb\\\nname=ä\\tb\n", |key| key == "password");
+/// assert_eq!((entries[0].value.as_str(), entries[1].value.as_str()), ("a\\tb\\", "ä\tb"));
+/// ```
+pub fn parse_property_text(text: &str, is_verbatim: impl Fn(&str) -> bool) -> Vec<Property> {
     let blank = [' ', '\t', '\x0c'];
     let mut entries = Vec::new();
     let mut lines = Lines::new(text);
@@ -147,6 +165,12 @@ fn properties(text: &str) -> Vec<Property> {
             continue;
         }
         let line = number;
+        let (key, value) = divide(first);
+        if is_verbatim(key) {
+            entries.push(Property { key: key.into(), value: value.into(), raw_value: value.into(), line });
+            continue;
+        }
+
         let (mut logical, mut last) = (first.to_owned(), first);
         // An odd number of trailing backslashes continues the line. Counting them in `logical` would take quadratic time.
         while last.bytes().rev().take_while(|&byte| byte == b'\\').count() % 2 == 1 {
@@ -157,7 +181,7 @@ fn properties(text: &str) -> Vec<Property> {
             logical.push_str(last);
         }
         let (key, value) = divide(&logical);
-        entries.push(Property { key: unescape(key), value: unescape(value), line });
+        entries.push(Property { key: unescape(key), value: unescape(value), raw_value: value.into(), line });
     }
     entries
 }
@@ -186,23 +210,22 @@ fn unescape(text: &str) -> String {
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
         if c != '\\' {
-            units.push(c as u16);
+            units.extend_from_slice(c.encode_utf16(&mut [0; 2]));
             continue;
         }
-        units.extend(chars.next().map(|escaped| match escaped {
-            't' => 0x09,
-            'n' => 0x0a,
-            'r' => 0x0d,
-            'f' => 0x0c,
-            'u' => {
+        match chars.next() {
+            Some('t') => units.push(0x09),
+            Some('n') => units.push(0x0a),
+            Some('r') => units.push(0x0d),
+            Some('f') => units.push(0x0c),
+            Some('u') => {
                 let digits = [(); 4].map(|()| chars.next()?.to_digit(16));
-                digits
-                    .into_iter()
-                    .try_fold(0, |unit, digit| Some(unit * 16 + digit? as u16))
-                    .unwrap_or(0xfffd)
+                let unit = digits.into_iter().try_fold(0, |unit, digit| Some(unit * 16 + digit? as u16));
+                units.push(unit.unwrap_or(0xfffd));
             }
-            other => other as u16,
-        }));
+            Some(other) => units.extend_from_slice(other.encode_utf16(&mut [0; 2])),
+            None => {}
+        }
     }
     String::from_utf16_lossy(&units)
 }
@@ -298,6 +321,13 @@ mod tests {
         ] {
             assert_eq!(parse_properties(text), BTreeMap::from([("a".to_owned(), value.to_owned())]));
         }
+    }
+
+    #[test]
+    fn decoded_text_keeps_every_character() {
+        let entries = parse_property_text("\na=ä🦀\\🦀\\u00e4", |_| false);
+        let Property { key, value, raw_value, line } = &entries[0];
+        assert_eq!((&**key, &**value, &**raw_value, *line), ("a", "ä🦀🦀ä", "ä🦀\\🦀\\u00e4", 2));
     }
 
     #[test]
