@@ -71,6 +71,9 @@ pub(crate) struct ForwardArgs {
     /// Continue after records that are damaged, rejected or in an unfinished transaction. The exit code is still 1
     #[arg(long)]
     skip_unsendable: bool,
+    /// Also send records that the retention of the cluster's topic deletes at once
+    #[arg(long)]
+    send_expired: bool,
     /// Store the progress under this id instead of the source's own. A new id sends all records again
     #[arg(long, value_name = "ID")]
     source_id: Option<String>,

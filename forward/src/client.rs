@@ -1,6 +1,7 @@
 //! The interface to a cluster. `kafka` implements it with librdkafka, and `model` with a simulation.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -15,7 +16,11 @@ pub(crate) type Config = BTreeMap<String, String>;
 
 pub(crate) type Visitor<'a> = &'a mut dyn FnMut(Fetched<'_>);
 
-/// The answer of [`Client::offsets`] if no record is that new.
+/// The result of a request whose failure leaves the connection and the other partitions unaffected.
+pub(crate) type Answer<T> = Result<T, NoAnswer>;
+
+/// The answer of [`Client::offsets`] if a search by time finds nothing. Kafka searches only one segment, so a record can
+/// still be that new.
 pub(crate) const NO_RECORD: u64 = u64::MAX;
 
 /// A connection to a cluster, and the clock. Each call returns [`Stop::Cancelled`] soon after the application cancels.
@@ -65,6 +70,15 @@ pub(crate) trait Client {
         each: Visitor<'_>,
     ) -> Result<(), Stop>;
 
+    /// Returns the producer id that the coordinator has for the [`ProducerOptions::id`] `id`, if it has one.
+    fn producer_id(&mut self, id: &str) -> Result<Answer<Option<i64>>, Stop>;
+
+    /// Returns the open transactions of each partition, as its leader knows them.
+    fn open_transactions(&mut self, partitions: &[(String, u32)]) -> Result<Vec<Answer<Producers>>, Stop>;
+
+    /// Returns the headers of some batches of a partition, from the one with the offset `from` on. At the end, there are none.
+    fn batches(&mut self, topic: &str, partition: u32, from: u64) -> Result<Answer<Vec<BatchHeader>>, Stop>;
+
     /// Opens the connections of a producer that is likely to start, if that saves time. Fences nobody.
     fn expect_producer(&mut self, _options: &ProducerOptions) -> Result<(), Stop> {
         Ok(())
@@ -99,8 +113,6 @@ pub(crate) trait Client {
 #[derive(Clone, Copy)]
 pub(crate) struct Fetched<'a> {
     pub(crate) offset: u64,
-    /// The producer's timestamp, unless the cluster has replaced it.
-    pub(crate) create_time_ms: Option<i64>,
     pub(crate) key: Option<&'a [u8]>,
     pub(crate) value: Option<&'a [u8]>,
 }
@@ -151,8 +163,65 @@ pub(crate) struct Refusal {
 pub(crate) struct Query<'a> {
     pub(crate) topic: &'a str,
     pub(crate) partition: u32,
-    /// Selects the first record with at least this timestamp. `None` selects the end offset.
-    pub(crate) time_ms: Option<i64>,
+    pub(crate) position: Position,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Position {
+    Start,
+    End,
+    /// The first record or marker with at least this timestamp.
+    Time(i64),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum NoAnswer {
+    /// The client may not read the topic.
+    Forbidden,
+    /// The partition does not have the offset.
+    OutOfRange,
+    Failed(String),
+}
+
+impl fmt::Display for NoAnswer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            NoAnswer::Forbidden => "the client needs permission to read this topic",
+            NoAnswer::OutOfRange => "the partition does not have the offset",
+            NoAnswer::Failed(cause) => cause,
+        })
+    }
+}
+
+/// The transactional producers of a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Producers {
+    pub(crate) log_start: u64,
+    pub(crate) open: Vec<OpenTransaction>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OpenTransaction {
+    pub(crate) producer_id: i64,
+    /// The offset of its first record, which may have been deleted.
+    pub(crate) start: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BatchHeader {
+    pub(crate) offsets: Range<u64>,
+    /// The producer, if the batch is part of a transaction.
+    pub(crate) producer_id: Option<i64>,
+    pub(crate) kind: BatchKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BatchKind {
+    Records,
+    Commit,
+    Abort,
+    /// A marker of which compaction has left only the header.
+    EmptyMarker,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

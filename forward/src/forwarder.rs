@@ -109,6 +109,12 @@ impl Forwarder {
         self
     }
 
+    /// Also sends the records that the retention of the cluster's topic deletes at once, instead of stopping their partition.
+    pub fn send_expired(mut self, send: bool) -> Forwarder {
+        self.settings.send_expired = send;
+        self
+    }
+
     /// Makes [`Forwarding::finish`] commit each saved position as the offset of the consumer group with the same name.
     /// An offset that the group already has is kept.
     pub fn translate_positions(mut self, translate: bool) -> Forwarder {

@@ -1,7 +1,7 @@
 //! The implementation of [`Client`] with librdkafka.
 //!
 //! A connection has up to six of its clients. The producer and the two that look up offsets stay open. An admin client and a
-//! reader for each isolation level are opened when needed.
+//! reader for each isolation level are opened when needed. A repair also has connections of its own.
 
 mod admin;
 mod calls;
@@ -10,8 +10,8 @@ mod context;
 mod inspect;
 mod positions;
 mod producer;
+mod producers;
 mod reader;
-#[cfg(feature = "tls")]
 mod wire;
 
 use std::collections::BTreeMap;
@@ -20,16 +20,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_format::Record;
-use rdkafka::{Message, Timestamp};
+use rdkafka::Message;
 
 use self::admin::Admin;
 use self::calls::{Calls, Handle, Urgency, Warming};
 pub(crate) use self::config::validate;
 use self::context::{Consumer, Native, Producer};
 use self::producer::Session;
+use self::wire::Address;
+use self::wire::transactions::Brokers;
 use crate::client::{
-    Client, Cluster, Config, Delivery, Described, Fetched, Isolation, NewTopic, ProducerOptions, Query,
-    Refusal, Visitor,
+    Answer, BatchHeader, Client, Cluster, Config, Delivery, Described, Fetched, Isolation, NewTopic,
+    ProducerOptions, Producers, Query, Refusal, Visitor,
 };
 use crate::error::Stop;
 use crate::lane::Lane;
@@ -50,11 +52,12 @@ pub(crate) struct Kafka {
     committed_reader: Option<Warming<Consumer>>,
     uncommitted_reader: Option<Warming<Consumer>>,
     admin: Option<Admin>,
+    direct: Option<Brokers>,
     expected: Option<(ProducerOptions, Warming<Producer>)>,
     session: Option<Session>,
 
-    /// The host and port of each broker at the start of the connection.
-    brokers: Vec<(String, u16)>,
+    /// The brokers at the start of the connection.
+    brokers: Vec<Address>,
     round_trip: Duration,
     /// Whether a producer has started. Later connections rarely need the admin client.
     has_produced: bool,
@@ -72,6 +75,7 @@ impl Kafka {
             committed_reader: None,
             uncommitted_reader: None,
             admin: None,
+            direct: None,
             expected: None,
             session: None,
             brokers: Vec::new(),
@@ -132,6 +136,7 @@ impl Client for Kafka {
         self.committed_reader = None;
         self.uncommitted_reader = None;
         self.admin = None;
+        self.direct = None;
         self.calls.close_unused();
     }
 
@@ -179,15 +184,23 @@ impl Client for Kafka {
     ) -> Result<(), Stop> {
         let consumer = self.reader(isolation)?;
         reader::scan::<()>(&mut self.calls, &consumer, (topic, partition), offsets, &mut |message| {
-            let create_time_ms = match message.timestamp() {
-                Timestamp::CreateTime(time_ms) => Some(time_ms),
-                Timestamp::LogAppendTime(_) | Timestamp::NotAvailable => None,
-            };
             let offset = message.offset().cast_unsigned();
-            each(Fetched { offset, create_time_ms, key: message.key(), value: message.payload() });
+            each(Fetched { offset, key: message.key(), value: message.payload() });
             ControlFlow::Continue(())
         })?;
         Ok(())
+    }
+
+    fn producer_id(&mut self, id: &str) -> Result<Answer<Option<i64>>, Stop> {
+        self.find_producer_id(id)
+    }
+
+    fn open_transactions(&mut self, partitions: &[(String, u32)]) -> Result<Vec<Answer<Producers>>, Stop> {
+        self.describe_producers(partitions)
+    }
+
+    fn batches(&mut self, topic: &str, partition: u32, from: u64) -> Result<Answer<Vec<BatchHeader>>, Stop> {
+        self.fetch_batches(topic, partition, from)
     }
 
     fn expect_producer(&mut self, options: &ProducerOptions) -> Result<(), Stop> {

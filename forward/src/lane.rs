@@ -3,6 +3,8 @@
 mod fill;
 mod halt;
 mod outcome;
+mod repair;
+mod retention;
 mod search;
 mod visibility;
 
@@ -11,9 +13,11 @@ use std::ops::Range;
 pub(crate) use self::fill::{Round, Turn};
 use self::halt::Halt;
 pub(crate) use self::halt::HaltKind;
+pub(crate) use self::repair::{ABORT_ORPHAN, Remedy};
+use self::retention::Backlog;
 use self::search::Search;
-pub(crate) use self::visibility::Remedy;
 use crate::lineage::{self, Lineage};
+use crate::plan::Retention;
 use crate::progress::{Progress, Undo};
 use crate::shared::Shared;
 use crate::skipped::{self, SKIPPED_TOPIC};
@@ -61,6 +65,9 @@ pub(crate) struct Lane {
     pub(crate) needs_key: bool,
     /// The largest batch that it accepts.
     pub(crate) batch_bytes: usize,
+    /// The limits beyond which it would delete records at once.
+    pub(crate) retention: Retention,
+    backlog: Backlog,
     search: Search,
     halt: Halt,
     pub(crate) missed: Vec<Problem>,
@@ -122,6 +129,8 @@ impl Lane {
             is_idle: false,
             needs_key: false,
             batch_bytes: usize::MAX,
+            retention: Retention::default(),
+            backlog: Backlog::default(),
             search: Search::default(),
             halt: Halt::default(),
             missed: Vec::new(),
@@ -148,12 +157,7 @@ impl Lane {
     /// Forgets the open transaction.
     pub(crate) fn roll_back(&mut self) {
         if self.unconfirmed > 0 {
-            let is_new = self.pending.undo != self.committed.undo;
-            let watch = self.watch.get_or_insert_default();
-            watch.restart(false);
-            if let (true, Some(undo)) = (is_new, &self.pending.undo) {
-                watch.aborted = watch.aborted.or(undo.first);
-            }
+            self.watch.get_or_insert_default().restart(false);
         }
         self.pending = self.committed.clone();
         self.unconfirmed = 0;

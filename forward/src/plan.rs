@@ -1,5 +1,6 @@
-//! The settings of a new topic, and the warnings about those of an existing one.
+//! The settings of a new topic, and the limits and risks that follow from those of an existing one.
 
+use std::ops::Range;
 use std::time::UNIX_EPOCH;
 
 use crate::client::Config;
@@ -20,8 +21,9 @@ const OPTIONAL: [&str; 8] = [
     "segment.bytes",
     "segment.ms",
 ];
-/// The smallest `segment.bytes` that a broker accepts.
+/// The smallest `segment.bytes` that a broker accepts, and its default.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
+const SEGMENT_BYTES_DEFAULT: u64 = 1 << 30;
 
 /// Returns the source's settings that apply to its copy. They leave nothing that can drop records to the cluster.
 fn copied(source: &Config, settings: &Settings) -> Config {
@@ -94,6 +96,67 @@ pub(crate) fn has_policy(config: &Config, policy: &str) -> bool {
     config.get("cleanup.policy").is_some_and(|all| all.split(',').any(|one| one.trim() == policy))
 }
 
+/// Returns a limit of a topic's retention, unless the topic deletes nothing by it.
+fn kept(config: &Config, key: &str) -> Option<u64> {
+    if has_policy(config, "delete") { limit(config, key) } else { None }
+}
+
+fn has_append_time(config: &Config) -> bool {
+    config.get("message.timestamp.type").is_some_and(|kind| kind == "LogAppendTime")
+}
+
+/// The limits beyond which the cluster's topic would delete records at once, against the user's wishes.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Retention {
+    ms: Option<u64>,
+    /// The age from which the source deletes a record itself.
+    source_ms: Option<u64>,
+    /// The size from which a partition certainly loses its first segment.
+    pub(crate) bytes: Option<u64>,
+}
+
+impl Retention {
+    /// `open_store` has the settings of the source's topic if this process applies its retention.
+    ///
+    /// A store frees whole segments, so its oldest records are usually past its own limits. Stopping at those would
+    /// keep back all newer ones, until they expire too.
+    pub(crate) fn new(target: &Config, open_store: Option<&Config>, settings: &Settings) -> Retention {
+        if settings.send_expired {
+            return Retention::default();
+        }
+        let source = open_store.map(|config| {
+            let mut config = config.clone();
+            config.entry("cleanup.policy".to_owned()).or_insert_with(|| "delete".to_owned());
+            config
+        });
+        let of_source = |key| kept(source.as_ref()?, key);
+
+        // The size of compressed records is not known in advance.
+        let is_compressed = |config: &Config| {
+            let codec = config.get("compression.type");
+            codec.is_some_and(|codec| !["producer", "uncompressed", "none"].contains(&codec.as_str()))
+        };
+        let mut bytes = kept(target, "retention.bytes");
+        let is_bounded = of_source("retention.bytes").zip(bytes).is_some_and(|(own, other)| own <= other);
+        if is_bounded || is_compressed(target) || is_compressed(&settings.client) {
+            bytes = None;
+        }
+
+        let segment_bytes = limit(target, "segment.bytes").unwrap_or(SEGMENT_BYTES_DEFAULT);
+        Retention {
+            ms: if has_append_time(target) { None } else { kept(target, "retention.ms") },
+            source_ms: of_source("retention.ms"),
+            bytes: bytes.map(|bytes| bytes.saturating_add(segment_bytes)),
+        }
+    }
+
+    /// Returns the timestamps of the records that must not be sent now.
+    pub(crate) fn expired(&self, now_ms: u64) -> Range<i64> {
+        let oldest = |ms: Option<u64>| ms.map_or(0, |ms| now_ms.saturating_sub(ms).cast_signed());
+        oldest(self.source_ms)..oldest(self.ms)
+    }
+}
+
 /// The oldest and the newest timestamp that a topic accepts.
 pub(crate) struct TimestampLimits {
     oldest_ms: u64,
@@ -102,7 +165,7 @@ pub(crate) struct TimestampLimits {
 
 impl TimestampLimits {
     pub(crate) fn new(config: &Config, now_ms: u64) -> TimestampLimits {
-        if config.get("message.timestamp.type").is_some_and(|kind| kind == "LogAppendTime") {
+        if has_append_time(config) {
             return TimestampLimits { oldest_ms: 0, newest_ms: u64::MAX };
         }
 
@@ -127,31 +190,24 @@ impl TimestampLimits {
     }
 }
 
-/// Describes how the topic `target` would drop or change records. `oldest_ms` is the time of the oldest unsent one.
-pub(crate) fn risks(
-    source: &Config,
-    target: &Config,
-    oldest_ms: Option<u64>,
-    settings: &Settings,
-) -> Vec<String> {
+/// Describes how the topic `target` would drop or change records.
+pub(crate) fn risks(source: &Config, target: &Config, settings: &Settings) -> Vec<String> {
     let source = copied(source, settings);
-    let kept = |config: &Config, key| limit(config, key).filter(|_| has_policy(config, "delete"));
     let is_chosen =
         |key: &str| settings.topic_config.get(key).is_some_and(|value| target.get(key) == Some(value));
     let is_lower = |key| {
         kept(target, key).filter(|&own| !is_chosen(key) && kept(&source, key).is_none_or(|other| own < other))
     };
-    let now_ms = now_ms();
     let only_copy = "the cluster deletes the only copy of old records";
 
     let mut risks = Vec::new();
-    match (kept(target, "retention.ms"), is_lower("retention.ms")) {
-        (Some(ms), _) if oldest_ms.is_some_and(|oldest| oldest.saturating_add(ms) < now_ms) => risks.push(format!(
-            "some records are older than retention.ms={ms}, so the cluster will delete them within minutes"
-        )),
-        (_, Some(ms)) if settings.delete_sent => risks.push(format!("with retention.ms={ms}, {only_copy}")),
-        (_, Some(ms)) => risks.push(format!("with retention.ms={ms}, the cluster deletes records earlier than the source")),
-        _ => {}
+    if let Some(ms) = is_lower("retention.ms") {
+        let effect = if settings.delete_sent {
+            only_copy
+        } else {
+            "the cluster deletes records earlier than the source"
+        };
+        risks.push(format!("with retention.ms={ms}, {effect}"));
     }
     if let Some(bytes) = is_lower("retention.bytes") {
         let effect =
@@ -162,7 +218,7 @@ pub(crate) fn risks(
     if has_policy(target, "compact") && !has_policy(&source, "compact") && !is_chosen("cleanup.policy") {
         risks.push("the cluster compacts the topic, so it keeps only the last record of each key".to_owned());
     }
-    if target.get("message.timestamp.type").is_some_and(|kind| kind == "LogAppendTime") {
+    if has_append_time(target) {
         risks.push(
             "with message.timestamp.type=LogAppendTime, the cluster replaces the timestamps".to_owned(),
         );

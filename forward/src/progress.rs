@@ -45,7 +45,7 @@ pub(crate) struct Progress {
 /// The means to take back the last transaction with records, in case the cluster skips its marker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Undo {
-    /// The offset in the cluster of its first record, unless an earlier release has sent it.
+    /// The offset in the cluster of its first record, if that is known.
     pub(crate) first: Option<u64>,
     /// The progress before it, without `origin`, `landmark` and `undo`.
     pub(crate) before: Progress,

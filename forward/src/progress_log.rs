@@ -190,7 +190,7 @@ impl ProgressLog {
         Ok(after != before)
     }
 
-    /// Returns this source's hidden entries if the first open transaction is its own, and otherwise `None`.
+    /// Returns this source's hidden entries if the first open transaction starts with one of its keys.
     pub(crate) fn hanging_records(&self, client: &mut dyn Client) -> Result<Option<Vec<HiddenRecord>>, Stop> {
         let mut is_hanging = false;
         let mut records = Vec::new();
@@ -199,7 +199,7 @@ impl ProgressLog {
             0,
             self.read.end..self.end,
             Isolation::Uncommitted,
-            &mut |Fetched { offset, key, value, .. }| {
+            &mut |Fetched { offset, key, value }| {
                 let key = str::from_utf8(key.unwrap_or_default()).unwrap_or_default();
                 let own = key.split_once('/').filter(|(source, partition)| self.writes(source, partition));
                 if offset == self.read.end {
@@ -257,7 +257,7 @@ impl ProgressLog {
 
         let topic = self.topic.clone();
         let mut invalid = None;
-        client.read(&topic, 0, offsets, isolation, &mut |Fetched { offset, key, value, .. }| {
+        client.read(&topic, 0, offsets, isolation, &mut |Fetched { offset, key, value }| {
             if self.add(&mut table, offset, key.unwrap_or_default(), value).is_none() {
                 invalid.get_or_insert(offset);
             }

@@ -52,6 +52,7 @@ pub(crate) struct Settings {
     pub(crate) delete_sent: bool,
     pub(crate) at_least_once: bool,
     pub(crate) skip_unsendable: bool,
+    pub(crate) send_expired: bool,
     pub(crate) translate_positions: bool,
 }
 

@@ -3,22 +3,25 @@
 //! The coordinator confirms a commit or an abort before it writes the markers, and some Kafka releases skip the marker of a
 //! partition without a leader. The producer's next marker then ends both transactions with its own outcome. A partition
 //! therefore joins no transaction until its last stable offset shows that the previous one has ended.
+//!
+//! That offset never shows whose transaction is open. Once the first records of a transaction are deleted, Kafka reports the
+//! log start offset instead, or the start of the batch that contains it. Only the producer id identifies a transaction.
 
 use std::time::Duration;
 
+use crate::client::{Answer, NoAnswer, OpenTransaction, Producers};
 use crate::sync::Instant;
 
-/// The time after which a transaction is open for longer than Kafka's default limit, and than its largest one.
+/// The time after which a transaction is open for longer than Kafka's default limit.
 pub(crate) const USUAL_LIFE: Duration = Duration::from_secs(75);
-pub(crate) const LONGEST_LIFE: Duration = Duration::from_secs(960);
+/// The time after a commit in which the partition is assumed to be neither truncated nor trimmed.
+pub(crate) const PROMPT: Duration = Duration::from_millis(1500);
 /// The time after which the status reports a wait.
 const REPORT_TIME: Duration = Duration::from_secs(5);
 /// The range of the pauses between two checks.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The number of attempts to end a transaction from which the pause between them is the longest.
-const ATTEMPTS_MAX: u32 = 8;
-/// The pause after a check without an answer, which can take several seconds.
+/// The pause after a check without an answer, which can take several seconds. It is also the longest between inspections.
 const SILENT_PAUSE: Duration = Duration::from_secs(40);
 /// The round trip from which a lookup accompanies a commit, and the longest head start that the markers get.
 const OVERLAP_ROUND_TRIP: Duration = Duration::from_millis(10);
@@ -35,16 +38,29 @@ pub(crate) struct Watch {
     pub(crate) end: Option<u64>,
     /// The last stable offset at the latest check.
     pub(crate) stable: Option<u64>,
+    /// The log start offset, if it has been looked up since that check.
+    pub(crate) log_start: Option<u64>,
+    /// Whether all checks have directly followed the commit.
+    is_prompt: bool,
     /// Whether a producer has started since. The coordinator allows that only after it has written or skipped all markers.
     pub(crate) is_fenced: bool,
     /// Whether the partition has not answered the latest check.
     pub(crate) is_silent: bool,
-    pub(crate) obstacle: Option<Obstacle>,
-    /// The offset of the first record of a transaction that this forwarder has aborted, or must abort.
-    pub(crate) aborted: Option<u64>,
+    pub(crate) finding: Option<Finding>,
     pub(crate) waiver: Waiver,
     first_check: Option<Instant>,
     next_check: Option<Instant>,
+    wait: Wait,
+}
+
+/// The part of a watch that outlasts its transaction and its producer.
+#[derive(Clone, Copy, Default)]
+struct Wait {
+    since: Option<Instant>,
+    /// Its duration at the latest check.
+    age: Duration,
+    /// The age before which no further inspection is due.
+    next_inspection: Duration,
 }
 
 /// The permission to send although a committed transaction hangs, so that the next commit ends both.
@@ -57,58 +73,63 @@ pub(crate) enum Waiver {
     Granted,
 }
 
-/// An open transaction at which the last stable offset has stopped. It may be of any producer.
-pub(crate) struct Obstacle {
-    pub(crate) offset: u64,
-    since: Instant,
-    /// The time for which it is known to have stayed open.
-    pub(crate) age: Duration,
-    /// The age at which the forwarder tries to end it. `None` until it has been inspected.
-    pub(crate) patience: Option<Duration>,
-    attempts: u32,
-    /// Whether the client was not allowed to inspect it.
-    pub(crate) is_unreadable: bool,
+/// The result of inspecting the open transactions of a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Finding {
+    /// This source's producer id has one, whose first record had the offset `start`.
+    Own {
+        start: u64,
+        log_start: u64,
+    },
+    /// Only other producer ids have any. These are ordered by their start.
+    Others(Vec<OpenTransaction>),
+    Unknown(NoAnswer),
 }
 
-impl Obstacle {
-    /// Notes that a partition's last stable offset is `offset`.
-    pub(crate) fn observe(known: &mut Option<Obstacle>, offset: u64, now: Instant) -> &mut Obstacle {
-        known.take_if(|obstacle| obstacle.offset != offset);
-        let new = Obstacle {
-            offset,
-            since: now,
-            age: Duration::ZERO,
-            patience: None,
-            attempts: 0,
-            is_unreadable: false,
+impl Finding {
+    pub(crate) fn new(own_id: Option<i64>, answer: Answer<Producers>) -> Finding {
+        let Producers { log_start, mut open } = match answer {
+            Ok(producers) => producers,
+            Err(cause) => return Finding::Unknown(cause),
         };
 
-        let obstacle = known.get_or_insert(new);
-        obstacle.age = now - obstacle.since;
-        obstacle
-    }
-
-    pub(crate) fn is_due(&self) -> bool {
-        self.patience.is_some_and(|patience| self.age >= patience)
-    }
-
-    /// Notes an attempt to end it. Each leaves an aborted record, so the pauses grow.
-    pub(crate) fn postpone(&mut self) {
-        let may_be_foreign = self.patience >= Some(LONGEST_LIFE);
-        self.attempts = if may_be_foreign { ATTEMPTS_MAX } else { (self.attempts + 1).min(ATTEMPTS_MAX) };
-        self.patience = Some(self.age + (PAUSE_MAX * (1 << self.attempts)).min(LONGEST_LIFE));
+        open.sort_by_key(|transaction| transaction.start);
+        match open.iter().find(|transaction| Some(transaction.producer_id) == own_id) {
+            Some(own) => Finding::Own { start: own.start, log_start },
+            None => Finding::Others(open),
+        }
     }
 }
 
 impl Watch {
+    /// Returns the watch of a commit that has just been confirmed.
     pub(crate) fn until(end: u64) -> Watch {
-        Watch { end: Some(end), ..Watch::default() }
+        Watch { end: Some(end), is_prompt: true, ..Watch::default() }
     }
 
-    /// Discards the offsets after another transaction or producer has started. An obstacle keeps its age.
+    /// Discards the offsets and the finding after another transaction or producer has started.
     pub(crate) fn restart(&mut self, is_fenced: bool) {
-        *self =
-            Watch { is_fenced, obstacle: self.obstacle.take(), aborted: self.aborted, ..Watch::default() };
+        let mut wait = self.wait;
+        if is_fenced {
+            wait.next_inspection = Duration::ZERO;
+        }
+        *self = Watch { is_fenced, wait, ..Watch::default() };
+    }
+
+    /// Returns whether this source's transaction with the records before `end` has ended.
+    pub(crate) fn has_passed(&self, end: u64) -> bool {
+        let Some(stable) = self.stable.filter(|&stable| stable >= end) else { return false };
+        if self.is_prompt || self.log_start.is_some_and(|log_start| stable > log_start) {
+            return true;
+        }
+
+        // The last stable offset is the same whether a transaction without remaining records is open or not.
+        match self.finding {
+            None | Some(Finding::Own { .. }) => false,
+            Some(Finding::Others(_)) => true,
+            // A healthy run needs no permission to read. There, at least the marker follows the records.
+            Some(Finding::Unknown(_)) => stable > end,
+        }
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -128,15 +149,18 @@ impl Watch {
     pub(crate) fn observe(&mut self, stable: u64, now: Instant) {
         self.stable = Some(stable);
         self.is_silent = false;
-        Obstacle::observe(&mut self.obstacle, stable, now);
+        self.log_start = None;
 
         self.first_check.get_or_insert(now);
+        self.is_prompt &= self.age(now) < PROMPT;
+        self.wait.age = now - *self.wait.since.get_or_insert(now);
         self.next_check = Some(now + (self.age(now) / 4).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 
     pub(crate) fn observe_silence(&mut self, now: Instant) {
         self.stable = None;
         self.is_silent = true;
+        self.is_prompt = false;
         self.next_check = Some(now + SILENT_PAUSE);
     }
 
@@ -145,25 +169,43 @@ impl Watch {
         self.next_check = None;
     }
 
-    /// Returns the obstacle if the latest check has found it.
-    pub(crate) fn current_obstacle(&self) -> Option<&Obstacle> {
-        let stable = self.stable?;
-        self.obstacle.as_ref().filter(|obstacle| obstacle.offset == stable && stable < self.end.unwrap_or(0))
+    /// Returns the last stable offset if the wait has lasted for `time`, and the latest check has not ended it.
+    pub(crate) fn blocked_for(&self, time: Duration) -> Option<u64> {
+        let is_blocked = self.wait.age >= time && self.stable? < self.end?;
+        if is_blocked { self.stable } else { None }
+    }
+
+    /// Returns whether to ask whose transaction is open. The cluster gets the time `grace` to write a marker.
+    pub(crate) fn is_inspection_due(&self, grace: Duration) -> bool {
+        self.wait.age >= grace.max(self.wait.next_inspection)
+    }
+
+    pub(crate) fn note_finding(&mut self, finding: Finding) {
+        self.finding = Some(finding);
+        self.wait.next_inspection = self.wait.age + self.wait.age.clamp(PAUSE_MAX, SILENT_PAUSE);
     }
 
     /// Describes a long wait in the partition `name`.
     pub(crate) fn describe(&self, name: &str) -> Option<String> {
-        let obstacle = self.current_obstacle().filter(|obstacle| obstacle.age >= REPORT_TIME)?;
-        let mut wait = format!("{name}: waiting for an open transaction at offset {}", obstacle.offset);
-        if obstacle.is_unreadable {
-            wait.push_str(
-                "; to find out whether it is this source's, the client needs permission to read this topic",
-            );
+        let stable = self.stable?;
+        (self.wait.age >= REPORT_TIME).then(|| describe_wait(name, stable, self.finding.as_ref()))
+    }
+}
+
+/// Describes the wait in the partition `name`, whose last stable offset is `stable`.
+pub(crate) fn describe_wait(name: &str, stable: u64, finding: Option<&Finding>) -> String {
+    let wait = format!("{name}: waiting for an open transaction");
+    match finding {
+        Some(Finding::Own { start, .. }) => format!(
+            "{wait} at offset {start}; it is this source's, and a run with transactions ends it when it has a record to send"
+        ),
+        Some(Finding::Others(open)) if !open.is_empty() => {
+            let OpenTransaction { producer_id, start } = open[0];
+            format!("{wait} at offset {start}; the producer with the id {producer_id} must end it")
         }
-        if let Some(left) = obstacle.patience.and_then(|patience| patience.checked_sub(obstacle.age)) {
-            let minutes = left.as_secs() / 60 + 1;
-            wait.push_str(&format!("; a forwarder that keeps running tries to end it within {minutes} min"));
+        Some(Finding::Unknown(cause)) => {
+            format!("{wait} at offset {stable}; cannot find out whether it is this source's: {cause}")
         }
-        Some(wait)
+        Some(Finding::Others(_)) | None => format!("{wait} at offset {stable}"),
     }
 }

@@ -10,6 +10,7 @@ mod connect;
 mod deletion;
 mod listing;
 mod progress_repair;
+mod repair;
 mod resume;
 mod stored;
 mod topics;
@@ -35,7 +36,6 @@ use crate::shared::Shared;
 use crate::source::Source;
 use crate::status::{PartitionStatus, Problem};
 use crate::sync::{Instant, rng};
-use crate::watch::Obstacle;
 
 /// The shortest time between two small transactions.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -97,8 +97,8 @@ struct Lessons {
     fences: u32,
     /// The next connection must read the shared topic, because a transaction of this source stays open there.
     reads_shared_topic: bool,
-    /// The last hanging transaction of each progress topic.
-    obstacles: BTreeMap<String, Option<Obstacle>>,
+    /// The offset of the last hanging transaction of each progress topic whose entries have been saved.
+    saved: BTreeMap<String, u64>,
 }
 
 impl Worker {

@@ -221,10 +221,11 @@ fn an_unsuitable_topic_is_refused_or_gets_a_warning() {
     store.topic_with("narrow", TopicConfig::new().partitions(2)).unwrap();
     assert_eq!(forwarder().dry_run(&store).unwrap_err().kind(), ErrorKind::Refused);
     let status = forwarder().topic("brief").dry_run(&store).unwrap();
-    assert!(status.lag == 1 && status.warnings[0].contains("older than retention.ms=60000"), "{status:?}");
+    assert!(status.lag == 1 && status.warnings[0].contains("with retention.ms=60000"), "{status:?}");
+    assert!(status.problems[0].cause.contains("would delete it at once"), "{status:?}");
 
     // A forwarder that follows its source sends the other topics.
-    let forwarding = forwarder().start(&store).unwrap();
+    let forwarding = forwarder().send_expired(true).start(&store).unwrap();
     wait_for(&forwarding, |status| status.sent == 1);
     assert_eq!(forwarding.finish(LIMIT).unwrap_err().kind(), ErrorKind::Incomplete);
     let status = forwarding.stop();

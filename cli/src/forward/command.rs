@@ -100,6 +100,7 @@ fn configure(args: &ForwardArgs) -> Result<Forwarder> {
     let forwarder = Forwarder::new(&args.bootstrap_server)
         .at_least_once(args.at_least_once)
         .skip_unsendable(args.skip_unsendable)
+        .send_expired(args.send_expired)
         .translate_positions(args.translate_positions);
     let forwarder = settings.into_iter().fold(forwarder, |forwarder, (key, value)| forwarder.set(key, value));
     let forwarder = args.source_id.iter().fold(forwarder, Forwarder::source_id);

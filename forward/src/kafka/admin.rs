@@ -25,7 +25,7 @@ pub(super) enum Admin {
     Library(Warming<AdminClient<Context>>),
     /// rust-rdkafka's admin client never asks for a token.
     #[cfg(feature = "tls")]
-    WithToken(wire::Admin),
+    WithToken(wire::admin::Admin),
 }
 
 /// A [`NewTopic`] that another thread can own.
@@ -50,7 +50,8 @@ impl Kafka {
 
         #[cfg(feature = "tls")]
         if self.shared.settings.token.is_some() {
-            self.admin = Some(Admin::WithToken(wire::Admin::new(self.shared.clone(), self.brokers.clone())));
+            self.admin =
+                Some(Admin::WithToken(wire::admin::Admin::new(self.shared.clone(), self.brokers.clone())));
             return Ok(());
         }
         self.admin = Some(Admin::Library(self.calls.warm_up(&config::common(&self.shared.settings))?));

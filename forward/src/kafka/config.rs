@@ -126,6 +126,10 @@ pub(super) fn consumer(
     config
 }
 
+pub(super) fn transactional_id(id: &str) -> String {
+    format!("kseg-forward-{id}")
+}
+
 pub(super) fn producer(settings: &Settings, options: &ProducerOptions, is_idempotent: bool) -> ClientConfig {
     let timeout_key = if options.has_transactions { "transaction.timeout.ms" } else { "message.timeout.ms" };
     let defaults = [
@@ -144,7 +148,7 @@ pub(super) fn producer(settings: &Settings, options: &ProducerOptions, is_idempo
     // Only the statistics report the delays of a quota.
     config.set("statistics.interval.ms", "2000");
     if options.has_transactions {
-        config.set("transactional.id", format!("kseg-forward-{}", options.id));
+        config.set("transactional.id", transactional_id(&options.id));
     } else if config.get("enable.idempotence") != Some("true") {
         // A retry would overtake later requests.
         config.set("max.in.flight.requests.per.connection", "1");

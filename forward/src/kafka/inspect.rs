@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
-use rdkafka::metadata::Metadata;
+use rdkafka::metadata::{Metadata, MetadataBroker};
 use rdkafka::{Offset, TopicPartitionList};
 
 use super::calls::{Calls, Handle, Urgency, in_parallel};
 use super::context::{Consumer, Native, Trouble};
+use super::wire::Address;
 use super::{Kafka, REQUEST, config};
-use crate::client::{Cluster, Described, Isolation, Layout, NO_RECORD, Query};
+use crate::client::{Cluster, Described, Isolation, Layout, NO_RECORD, Position, Query};
 use crate::error::{ErrorKind, Stop};
 use crate::settings::to_name;
 use crate::sync::{Receiver, sleep};
@@ -27,7 +28,7 @@ type Found = Vec<(usize, u64)>;
 struct Answer {
     state: Described,
     /// The broker that leads each partition.
-    leaders: BTreeMap<u32, i32>,
+    leaders: BTreeMap<u32, Address>,
     time: Duration,
 }
 
@@ -37,7 +38,7 @@ struct Lookup {
     index: usize,
     topic: String,
     partition: u32,
-    time_ms: Option<i64>,
+    position: Position,
 }
 
 impl Kafka {
@@ -81,16 +82,13 @@ impl Kafka {
     }
 
     /// Returns the addresses of the brokers once a bootstrap server has answered.
-    fn await_brokers(
-        &mut self,
-        inspector: &Handle<Consumer>,
-        is_strict: bool,
-    ) -> Result<Vec<(String, u16)>, Stop> {
+    fn await_brokers(&mut self, inspector: &Handle<Consumer>, is_strict: bool) -> Result<Vec<Address>, Stop> {
         let mut timeout = FIRST_ATTEMPT;
         loop {
             let topic = self.shared.settings.shared_topic().to_owned();
             let list = move |own: &Consumer| {
-                own.fetch_metadata(Some(&topic), timeout).map(|found| addresses(&found))
+                own.fetch_metadata(Some(&topic), timeout)
+                    .map(|found| addresses(&found).into_values().collect())
             };
             let error = match self.calls.run(inspector, Urgency::Cancellable, list)? {
                 Ok(brokers) => return Ok(brokers),
@@ -132,6 +130,19 @@ impl Kafka {
         Ok(answers.into_iter().map(|answer| answer.state).collect())
     }
 
+    /// Returns the leaders of the partitions of these topics.
+    pub(super) fn leaders(&mut self, names: &[&str]) -> Result<BTreeMap<(String, u32), Address>, Stop> {
+        let inspector = self.inspector();
+        let answers = ask(&mut self.calls, &inspector, names)?;
+
+        let mut leaders = BTreeMap::new();
+        for (&name, answer) in names.iter().zip(answers) {
+            leaders
+                .extend(answer.leaders.into_iter().map(|(index, leader)| ((name.to_owned(), index), leader)));
+        }
+        Ok(leaders)
+    }
+
     /// Looks up last stable offsets in the background, just after a commit that starts now has reached the cluster.
     pub(super) fn start_stable_lookup(
         &mut self,
@@ -170,9 +181,9 @@ impl Kafka {
         let answers = ask(&mut self.calls, &inspector, &names)?;
         let answers = BTreeMap::from_iter(names.into_iter().zip(answers));
 
-        let mut by_leader = BTreeMap::<i32, Vec<Lookup>>::new();
+        let mut by_leader = BTreeMap::<&Address, Vec<Lookup>>::new();
         for lookup in lookups.into_iter().filter(|lookup| offsets[lookup.index].is_none()) {
-            if let Some(&leader) = answers[lookup.topic.as_str()].leaders.get(&lookup.partition) {
+            if let Some(leader) = answers[lookup.topic.as_str()].leaders.get(&lookup.partition) {
                 by_leader.entry(leader).or_default().push(lookup);
             }
         }
@@ -211,14 +222,15 @@ fn lookups(queries: &[Query<'_>]) -> Vec<Lookup> {
         index,
         topic: query.topic.to_owned(),
         partition: query.partition,
-        time_ms: query.time_ms,
+        position: query.position,
     };
     queries.iter().enumerate().map(lookup).collect()
 }
 
-fn addresses(metadata: &Metadata) -> Vec<(String, u16)> {
-    let brokers = metadata.brokers().iter();
-    brokers.filter_map(|broker| Some((broker.host().to_owned(), broker.port().try_into().ok()?))).collect()
+/// Returns the address of each broker by its id.
+fn addresses(metadata: &Metadata) -> BTreeMap<i32, Address> {
+    let address = |broker: &MetadataBroker| Some((broker.host().to_owned(), broker.port().try_into().ok()?));
+    metadata.brokers().iter().filter_map(|broker| Some((broker.id(), address(broker)?))).collect()
 }
 
 fn ask<C: Native>(calls: &mut Calls, client: &Handle<C>, names: &[&str]) -> Result<Vec<Answer>, Stop> {
@@ -239,9 +251,11 @@ fn ask<C: Native>(calls: &mut Calls, client: &Handle<C>, names: &[&str]) -> Resu
 fn answer(metadata: &Metadata, time: Duration) -> Answer {
     let topic = metadata.topics().first();
     let partitions = topic.map_or(&[][..], |topic| topic.partitions());
-    let led = partitions.iter().filter(|partition| partition.leader() >= 0);
-    let leaders =
-        BTreeMap::from_iter(led.map(|partition| (partition.id().cast_unsigned(), partition.leader())));
+    let addresses = addresses(metadata);
+    let led = partitions
+        .iter()
+        .filter_map(|one| Some((one.id().cast_unsigned(), addresses.get(&one.leader())?.clone())));
+    let leaders = BTreeMap::from_iter(led);
 
     let lagging = partitions.iter().filter(|one| one.leader() >= 0 && one.isr().len() < one.replicas().len());
     let lagging = lagging
@@ -270,7 +284,11 @@ fn offsets_of(consumer: &Consumer, lookups: &[Lookup], timeout: Duration) -> Kaf
     let mut list = TopicPartitionList::with_capacity(lookups.len());
     for lookup in lookups {
         let mut element = list.add_partition(&lookup.topic, lookup.partition.cast_signed());
-        element.set_offset(lookup.time_ms.map_or(Offset::End, Offset::Offset))?;
+        element.set_offset(match lookup.position {
+            Position::Start => Offset::Beginning,
+            Position::End => Offset::End,
+            Position::Time(time_ms) => Offset::Offset(time_ms),
+        })?;
     }
     let list = consumer.offsets_for_times(list, timeout)?;
 
@@ -282,7 +300,7 @@ fn offsets_of(consumer: &Consumer, lookups: &[Lookup], timeout: Duration) -> Kaf
     let offsets =
         lookups.iter().filter_map(|lookup| match found.get(&(lookup.topic.as_str(), lookup.partition))? {
             Offset::Offset(offset) => Some((lookup.index, offset.cast_unsigned())),
-            Offset::End if lookup.time_ms.is_some() => Some((lookup.index, NO_RECORD)),
+            Offset::End if matches!(lookup.position, Position::Time(_)) => Some((lookup.index, NO_RECORD)),
             _ => None,
         });
     Ok(offsets.collect())

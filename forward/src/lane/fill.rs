@@ -22,6 +22,8 @@ const RECORDS_PER_CHECK: usize = 64;
 /// The number of records that a dry run checks in each partition.
 const PROBE_RECORDS: usize = 10_000;
 const NO_KEY: &str = "the record has no key, and the cluster's topic is compacted";
+const EXPIRED: &str = "the record is older than the topic's retention.ms, so the cluster would delete it at once; \
+                       raise that limit, or allow it with the option send-expired";
 
 /// The records that have been queued since the last flush.
 pub(crate) struct Round {
@@ -68,7 +70,7 @@ impl Round {
 }
 
 /// Returns the size of a record on the link and in memory.
-fn sizes(record: &Record<'_>) -> (usize, usize) {
+pub(super) fn sizes(record: &Record<'_>) -> (usize, usize) {
     let len = |part: Option<&[u8]>| part.map_or(0, <[u8]>::len);
     let headers: usize = record.headers().map(|header| header.key.len() + len(header.value)).sum();
     let contents = len(record.key()) + len(record.value()) + headers;
@@ -78,7 +80,10 @@ fn sizes(record: &Record<'_>) -> (usize, usize) {
 }
 
 /// Returns the cause if a record cannot be sent, as far as that is known without the cluster.
-fn flaw(record: &Record<'_>, needs_key: bool) -> Option<&'static str> {
+fn flaw(record: &Record<'_>, needs_key: bool, expired: &Range<i64>) -> Option<&'static str> {
+    if expired.contains(&timestamp(record)) {
+        return Some(EXPIRED);
+    }
     if needs_key && record.key().is_none() {
         return Some(NO_KEY);
     }
@@ -137,6 +142,7 @@ impl Lane {
         };
         let (bytes_before, count_before) = (round.bytes, round.queued.len());
         let mut deadline = None;
+        let expired = self.retention.expired(plan::now_ms());
 
         while self.is_active() && !self.is_idle {
             if client.now() > round.deadline {
@@ -151,7 +157,7 @@ impl Lane {
                 if offset >= limit {
                     return Err(Break::Limit);
                 }
-                if let Some(cause) = search.cause(offset).or(flaw(record, *needs_key)) {
+                if let Some(cause) = search.cause(offset).or(flaw(record, *needs_key, &expired)) {
                     return Err(Break::Unsendable(cause.to_owned()));
                 }
 
@@ -264,6 +270,7 @@ impl Lane {
         let limit = |key| plan::limit(target?, key);
         let bytes_max = limit("max.message.bytes");
         let timestamps = target.map(|config| plan::TimestampLimits::new(config, plan::now_ms()));
+        let expired = self.retention.expired(plan::now_ms());
         self.verify(context);
 
         let mut count = 0;
@@ -273,7 +280,7 @@ impl Lane {
             let mut too_large = None;
             let read = self.feed.read(self.pending.next, &mut |record| {
                 count += 1;
-                found = found.or(flaw(record, needs_key).map(|cause| (offset_of(record), cause)));
+                found = found.or(flaw(record, needs_key, &expired).map(|cause| (offset_of(record), cause)));
                 if let Some(cause) = timestamps.as_ref().and_then(|limits| limits.flaw(timestamp(record))) {
                     found.get_or_insert((offset_of(record), cause));
                 }

@@ -1,98 +1,99 @@
-//! Reads the cluster's partition, to recognize a transaction and to find out how it has ended.
+//! Finds out from its marker how the transaction of a partition's last records has ended.
 //!
-//! Only a repair needs this, and with it the permission to read the topic.
+//! The records themselves prove nothing, because compaction removes both aborted and replaced ones. Only a repair needs
+//! this, and with it the permission to read the topic.
 
-use kseg_format::crc32c_append;
-
-use super::Lane;
-use crate::client::{Client, Fetched, Isolation};
+use super::{HaltKind, Lane, Stage};
+use crate::client::{Answer, BatchKind, Client, NoAnswer};
 use crate::error::Stop;
-use crate::progress;
-use crate::source::{first_record, offset_of};
+
+const UNKNOWN: &str = "the cluster no longer shows whether it has committed the last records; \
+                       run once with at-least-once delivery to continue and perhaps repeat them";
+const ABORTED: &str = "the cluster has aborted records that were counted as sent; \
+                       set a new source id to send all records again, or run once with at-least-once delivery to accept the loss";
+const UNREADABLE: &str = "cannot find out whether a transaction that the cluster had left open was committed";
 
 /// The outcome of the last transaction with records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+enum Outcome {
     Committed,
     Aborted,
-    /// The cluster has removed the records.
+    /// The cluster has removed the marker.
     Unknown,
 }
 
 impl Lane {
-    /// Returns whether the cluster has the source's record `next` at `offset`, or `None` if the source has lost that record.
-    pub(super) fn matches_cluster(
+    /// Accepts or undoes the last records. Returns the number of those that have become visible.
+    ///
+    /// `own_id` is the source's current producer id.
+    pub(crate) fn read_back(
         &mut self,
-        next: u64,
-        offset: u64,
+        own_id: Answer<Option<i64>>,
         client: &mut dyn Client,
-    ) -> Result<Option<bool>, Stop> {
-        let mut found = None;
-        self.read_cluster(offset, Isolation::Uncommitted, client, |record| {
-            found = Some((
-                record.create_time_ms,
-                record.key.map(<[u8]>::to_vec),
-                record.value.map(<[u8]>::to_vec),
-            ));
-        })?;
-        let Some((time_ms, key, value)) = found else { return Ok(Some(false)) };
-
-        let own = first_record(&mut *self.feed, next, |record| {
-            let has_time = time_ms.is_none_or(|time_ms| time_ms == progress::timestamp(record));
-            (
-                offset_of(record),
-                has_time && record.key() == key.as_deref() && record.value() == value.as_deref(),
-            )
-        });
-        self.release();
-
-        Ok(match own {
-            Ok(Some((_, true))) => Some(true),
-            Ok(Some((own_offset, false))) if own_offset == next => Some(false),
-            _ => None,
-        })
-    }
-
-    /// Returns the outcome of the last sent record, whose transaction must have ended.
-    pub(super) fn read_outcome(&self, client: &mut dyn Client) -> Result<Outcome, Stop> {
-        let Some(last) = self.committed.last else { return Ok(Outcome::Committed) };
-        let stable = client.bounds(&self.topic, self.index, Isolation::Committed)?;
-        let Some(offset) = last.after.checked_sub(1).filter(|offset| stable.contains(offset)) else {
-            return Ok(Outcome::Unknown);
+    ) -> Result<u64, Stop> {
+        let outcome = match own_id {
+            Ok(own_id) => self.read_outcome(own_id, client)?,
+            Err(cause) => Err(cause),
         };
 
-        for (isolation, outcome) in
-            [(Isolation::Committed, Outcome::Committed), (Isolation::Uncommitted, Outcome::Aborted)]
-        {
-            let mut is_found = false;
-            self.read_cluster(offset, isolation, client, |_| is_found = true)?;
-            if is_found {
-                return Ok(outcome);
+        let in_doubt = HaltKind::InDoubt { can_skip: false };
+        match outcome {
+            Ok(Outcome::Committed) => {
+                self.committed.is_unsure = false;
+                self.stage = Stage::Unstored;
+                self.end_stall();
+                return Ok(self.update_visibility());
             }
+            Ok(Outcome::Aborted) if self.committed.undo.is_some() => self.undo(),
+            Ok(Outcome::Aborted) => self.halt(in_doubt, ABORTED),
+            Ok(Outcome::Unknown) | Err(NoAnswer::OutOfRange) => self.halt(in_doubt, UNKNOWN),
+            Err(cause @ NoAnswer::Forbidden) => {
+                self.halt(HaltKind::Forbidden, &format!("{UNREADABLE}: {cause}"))
+            }
+            Err(NoAnswer::Failed(cause)) => self.halt(HaltKind::Stalled, &format!("{UNREADABLE}: {cause}")),
         }
-
-        // Compaction removes a committed record with a value only for a later one with its key.
-        let Some(own_key) = last.key else { return Ok(Outcome::Unknown) };
-        let mut is_replaced = false;
-        client.read(
-            &self.topic,
-            self.index,
-            last.after..stable.end,
-            Isolation::Committed,
-            &mut |record| {
-                is_replaced |= record.key.is_some_and(|key| crc32c_append(0, key) == own_key);
-            },
-        )?;
-        Ok(if is_replaced { Outcome::Unknown } else { Outcome::Aborted })
+        Ok(0)
     }
 
-    fn read_cluster(
-        &self,
-        offset: u64,
-        isolation: Isolation,
-        client: &mut dyn Client,
-        mut each: impl FnMut(Fetched<'_>),
-    ) -> Result<(), Stop> {
-        client.read(&self.topic, self.index, offset..offset + 1, isolation, &mut each)
+    /// Searches for the first marker of the records' producer after them.
+    fn read_outcome(&self, own_id: Option<i64>, client: &mut dyn Client) -> Result<Answer<Outcome>, Stop> {
+        let after = self.committed.after();
+        let Some(mut from) = after.checked_sub(1) else { return Ok(Ok(Outcome::Unknown)) };
+        let mut producer_id = own_id;
+        let mut has_last_batch = false;
+
+        loop {
+            let batches = match client.batches(&self.topic, self.index, from)? {
+                Ok(batches) if batches.is_empty() => return Ok(Ok(Outcome::Unknown)),
+                Ok(batches) => batches,
+                // The records can be deleted while their marker remains.
+                Err(NoAnswer::OutOfRange) if from < after => {
+                    from = after;
+                    continue;
+                }
+                Err(cause) => return Ok(Err(cause)),
+            };
+
+            for batch in batches {
+                from = batch.offsets.end;
+                if batch.offsets.start < after {
+                    // The source can have had another producer id then.
+                    producer_id = batch.producer_id;
+                    has_last_batch = true;
+                    continue;
+                }
+                if batch.producer_id.is_none() || batch.producer_id != producer_id {
+                    continue;
+                }
+
+                match batch.kind {
+                    BatchKind::Commit => return Ok(Ok(Outcome::Committed)),
+                    BatchKind::Abort => return Ok(Ok(Outcome::Aborted)),
+                    // Compaction removes no marker before the records of its transaction.
+                    BatchKind::Records if has_last_batch => {}
+                    BatchKind::Records | BatchKind::EmptyMarker => return Ok(Ok(Outcome::Unknown)),
+                }
+            }
+        }
     }
 }

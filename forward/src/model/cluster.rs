@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use kseg_io_backends::env;
 
-use crate::client::{Config, Isolation};
+use crate::client::{BatchHeader, BatchKind, Config, Isolation, OpenTransaction};
 use crate::sync::Instant;
 
 /// The transactional id of an application. Its markers are never skipped, because no forwarder could repair that.
 pub(super) const OTHER_PRODUCER: &str = "application";
+
+/// The timestamp of markers. It is later than those of a device's records.
+const BROKER_TIME_MS: i64 = 1_750_000_000_000;
 
 pub(super) type SharedCluster = Rc<RefCell<Cluster>>;
 
@@ -37,7 +40,10 @@ pub(super) struct Cluster {
     /// The settings that a new topic must not have, and whether clients may create topics at all.
     pub(super) refused_settings: BTreeSet<String>,
     pub(super) allows_creation: bool,
+    /// The topics in which a search by time finds nothing, because Kafka has picked a segment without such a record.
+    pub(super) unsearchable: BTreeSet<String>,
     producers: BTreeMap<String, Producer>,
+    last_producer_id: i64,
 }
 
 #[derive(Clone)]
@@ -49,11 +55,25 @@ pub(super) struct Topic {
 
 #[derive(Clone)]
 pub(super) struct Entry {
-    /// `None` for the marker of a transaction.
+    /// `None` for a marker, and for a record that compaction has removed.
     pub(super) record: Option<Message>,
-    /// The transactional id. Its next marker in the partition decides the outcome, whichever transaction that ends.
-    producer: Option<Rc<str>>,
+    /// `None` once compaction has removed the batch.
+    kind: Option<BatchKind>,
+    /// Its producer's next marker in the partition decides the outcome, whichever transaction that ends.
+    producer_id: Option<i64>,
     outcome: Outcome,
+    /// Whether it is the first of its batch.
+    starts_batch: bool,
+    place: Place,
+}
+
+/// The relation of an entry to the log start offset.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    Kept,
+    Deleted,
+    /// It was deleted before a committed reader could see it.
+    Unseen,
 }
 
 #[derive(Clone)]
@@ -72,6 +92,7 @@ enum Outcome {
 
 #[derive(Default)]
 struct Producer {
+    id: i64,
     epoch: u64,
     timeout: Duration,
     open: Option<Transaction>,
@@ -110,7 +131,9 @@ impl Cluster {
             random: fastrand::Rng::with_seed(0),
             refused_settings: BTreeSet::new(),
             allows_creation: true,
+            unsearchable: BTreeSet::new(),
             producers: BTreeMap::new(),
+            last_producer_id: 0,
         }))
     }
 
@@ -155,7 +178,20 @@ impl Cluster {
 
     fn fence(&mut self, id: &str) {
         self.end(id, Outcome::Aborted);
-        self.producers.entry(id.to_owned()).or_default().epoch += 1;
+        let producer = self.producers.entry(id.to_owned()).or_insert_with(|| {
+            self.last_producer_id += 1;
+            Producer { id: self.last_producer_id, ..Producer::default() }
+        });
+        producer.epoch += 1;
+    }
+
+    /// Forgets the transactional ids, as Kafka does after seven days without use.
+    pub(super) fn expire_producers(&mut self) {
+        self.producers.retain(|_, producer| producer.open.is_some() || producer.ending.is_some());
+    }
+
+    pub(super) fn producer_id(&self, id: &str) -> Option<i64> {
+        self.producers.get(id).map(|producer| producer.id)
     }
 
     pub(super) fn start_producer(&mut self, id: &str, timeout: Duration) -> Session {
@@ -189,11 +225,22 @@ impl Cluster {
         message: Message,
     ) -> u64 {
         session.inspect(|session| self.enlist(session, topic, partition));
-        let producer = session.map(|(id, _)| Rc::from(id.as_str()));
+        let producer_id = session.and_then(|(id, _)| self.producer_id(id));
         let outcome = if session.is_some() { Outcome::Open } else { Outcome::Committed };
 
         let log = self.log_mut(topic, partition).expect("the partition exists");
-        log.push(Entry { record: Some(message), producer, outcome });
+        // The records of a transaction that follow each other form batches of up to four.
+        let is_same = |last: &Entry| last.outcome == Outcome::Open && last.producer_id == producer_id;
+        let starts_batch = log.len().is_multiple_of(4) || !log.last().is_some_and(is_same);
+        let kind = Some(BatchKind::Records);
+        log.push(Entry {
+            record: Some(message),
+            kind,
+            producer_id,
+            outcome,
+            starts_batch,
+            place: Place::Kept,
+        });
         log.len() as u64 - 1
     }
 
@@ -215,6 +262,7 @@ impl Cluster {
     fn write_markers(&mut self, id: &str) {
         let producer = self.producers.get_mut(id).expect("the producer has started");
         let (transaction, outcome) = producer.ending.take().expect("a transaction has ended");
+        let producer_id = producer.id;
 
         for place in transaction.partitions {
             let is_unlucky = self.random.f64() < self.skip_chance;
@@ -225,24 +273,64 @@ impl Cluster {
                 continue;
             }
 
-            let Some(log) = self.log_mut(&place.0, place.1) else { continue };
-            let open = log.iter_mut().filter(|entry| entry.outcome == Outcome::Open);
-            open.filter(|entry| entry.producer.as_deref() == Some(id))
-                .for_each(|entry| entry.outcome = outcome);
-            log.push(Entry { record: None, producer: None, outcome: Outcome::Committed });
+            if let Some(log) = self.log_mut(&place.0, place.1) {
+                write_marker(log, producer_id, outcome);
+            }
+        }
+    }
+
+    /// Aborts the open transactions of a topic's first partition, as an operator can.
+    pub(super) fn abort_by_hand(&mut self, topic: &str) {
+        let log = self.log_mut(topic, 0).expect("the partition exists");
+        for transaction in open_transactions(log) {
+            write_marker(log, transaction.producer_id, Outcome::Aborted);
+        }
+    }
+
+    /// Moves the log start to `offset`, as retention and `DeleteRecords` do, even into an open transaction.
+    pub(super) fn delete_before(&mut self, topic: &str, partition: u32, offset: usize) {
+        let Some(log) = self.log_mut(topic, partition) else { return };
+        let stable = stable_offset(log);
+        for (index, entry) in log.iter_mut().enumerate().take(offset) {
+            if entry.place == Place::Kept {
+                entry.place = if index < stable { Place::Deleted } else { Place::Unseen };
+            }
+        }
+    }
+
+    /// Removes the tombstones before the first open transaction, and the markers of transactions without records.
+    pub(super) fn expire_tombstones(&mut self, topic: &str) {
+        for log in self.topics.get_mut(topic).into_iter().flat_map(|topic| &mut topic.partitions) {
+            let stable = stable_offset(log);
+            let mut with_records = BTreeSet::new();
+
+            for entry in &mut log[..stable] {
+                entry.record.take_if(|record| record.value.is_none());
+                let is_kept = match entry.kind {
+                    Some(BatchKind::Commit | BatchKind::Abort) => with_records.remove(&entry.producer_id),
+                    _ => entry.record.is_some(),
+                };
+
+                if !is_kept {
+                    entry.kind = None;
+                } else if entry.record.is_some() {
+                    with_records.insert(entry.producer_id);
+                }
+            }
         }
     }
 
     /// Removes the aborted records before the first open transaction. With `by_key`, also removes the replaced ones.
     pub(super) fn clean(&mut self, topic: &str, by_key: bool) {
         for log in self.topics.get_mut(topic).into_iter().flat_map(|topic| &mut topic.partitions) {
-            let stable = log.iter().position(|entry| entry.outcome == Outcome::Open).unwrap_or(log.len());
+            let stable = stable_offset(log);
             let mut keys = BTreeSet::new();
 
             for entry in log[..stable].iter_mut().rev() {
                 let Some(record) = &entry.record else { continue };
                 if entry.outcome == Outcome::Aborted || (by_key && !keys.insert(record.key.clone())) {
                     entry.record = None;
+                    entry.kind = None;
                 }
             }
         }
@@ -271,8 +359,7 @@ impl Cluster {
 
     /// Returns the offset at which a consumer stops.
     pub(super) fn visible_end(&self, log: &[Entry], isolation: Isolation) -> usize {
-        let is_open = |entry: &Entry| isolation == Isolation::Committed && entry.outcome == Outcome::Open;
-        log.iter().position(is_open).unwrap_or(log.len())
+        if isolation == Isolation::Committed { stable_offset(log) } else { log.len() }
     }
 
     pub(super) fn is_committed(&self, entry: &Entry) -> bool {
@@ -287,8 +374,76 @@ impl Cluster {
     /// Works like [`numbers`](Self::numbers) up to the offset at which a consumer with this isolation level stops.
     pub(super) fn numbers_before_end(&self, topic: &str, partition: u32, isolation: Isolation) -> Vec<u64> {
         let log = self.log(topic, partition).map_or(&[][..], Vec::as_slice);
-        let entries = log[..self.visible_end(log, isolation)].iter().filter(|entry| self.is_committed(entry));
-        let values = entries.filter_map(|entry| entry.record.as_ref()?.value.as_ref());
-        values.map(|value| u64::from_be_bytes(value[..8].try_into().unwrap())).collect()
+        let number = |entry: &Entry| {
+            let value = entry.record.as_ref()?.value.as_ref()?;
+            Some(u64::from_be_bytes(value[..8].try_into().unwrap()))
+        };
+        let end = self.visible_end(log, isolation).max(log_start(log));
+        let seen = log[..end].iter().filter(|entry| self.is_committed(entry) && entry.place != Place::Unseen);
+        let mut numbers = Vec::from_iter(seen.filter_map(number));
+
+        // A record that was deleted before its turn has arrived, unless it was aborted. It may be sent again.
+        let unseen =
+            log.iter().filter(|entry| entry.place == Place::Unseen && entry.outcome != Outcome::Aborted);
+        for unseen in unseen.filter_map(number) {
+            if !numbers.contains(&unseen) {
+                numbers.insert(numbers.partition_point(|&seen| seen < unseen), unseen);
+            }
+        }
+        numbers
+    }
+}
+
+fn write_marker(log: &mut Vec<Entry>, producer_id: i64, outcome: Outcome) {
+    let producer_id = Some(producer_id);
+    for entry in
+        log.iter_mut().filter(|entry| entry.outcome == Outcome::Open && entry.producer_id == producer_id)
+    {
+        entry.outcome = outcome;
+    }
+
+    let kind = Some(if outcome == Outcome::Committed { BatchKind::Commit } else { BatchKind::Abort });
+    log.push(Entry {
+        record: None,
+        kind,
+        producer_id,
+        outcome: Outcome::Committed,
+        starts_batch: true,
+        place: Place::Kept,
+    });
+}
+
+pub(super) fn log_start(log: &[Entry]) -> usize {
+    log.partition_point(|entry| entry.place != Place::Kept)
+}
+
+/// Returns the last stable offset. If the first open transaction starts before the log, Kafka takes the start of the batch
+/// that contains the log start offset.
+fn stable_offset(log: &[Entry]) -> usize {
+    let Some(first) = log.iter().position(|entry| entry.outcome == Outcome::Open) else { return log.len() };
+    let offset = first.max(log_start(log));
+    (0..=offset).rfind(|&index| log.get(index).is_none_or(|entry| entry.starts_batch)).unwrap_or(0)
+}
+
+pub(super) fn open_transactions(log: &[Entry]) -> Vec<OpenTransaction> {
+    let mut starts = BTreeMap::new();
+    for (offset, entry) in (0..).zip(log).filter(|(_, entry)| entry.outcome == Outcome::Open) {
+        starts.entry(entry.producer_id.expect("a transaction has a producer")).or_insert(offset);
+    }
+    starts.into_iter().map(|(producer_id, start)| OpenTransaction { producer_id, start }).collect()
+}
+
+impl Entry {
+    /// Returns the timestamp that a search by time compares.
+    pub(super) fn time_ms(&self) -> Option<i64> {
+        match self.kind? {
+            BatchKind::Records => self.record.as_ref().map(|record| record.time_ms),
+            _ => Some(BROKER_TIME_MS),
+        }
+    }
+
+    /// Returns the header that a batch with only this entry would have at `offset`.
+    pub(super) fn header(&self, offset: u64) -> Option<BatchHeader> {
+        Some(BatchHeader { offsets: offset..offset + 1, producer_id: self.producer_id, kind: self.kind? })
     }
 }

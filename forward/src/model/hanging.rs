@@ -1,5 +1,6 @@
 //! Scenarios in which the coordinator skips the marker of a transaction, or another producer leaves one open.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use kseg_store::{Partition, TopicConfig};
@@ -81,6 +82,16 @@ impl Case {
         self.device.link.borrow_mut().dies_at_commit = false;
     }
 
+    /// Lets another producer delete the keys of these records, and compaction remove every trace of them.
+    fn erase(&self, numbers: Range<u64>) {
+        let mut cluster = self.cluster.borrow_mut();
+        for number in numbers {
+            cluster.append(None, "t", 0, Message { key: number.to_string().into(), value: None, time_ms: 1 });
+        }
+        cluster.clean("t", true);
+        cluster.expire_tombstones("t");
+    }
+
     fn restart(&mut self) -> Result<(), crate::ErrorKind> {
         self.device.start();
         self.device.finish()
@@ -149,10 +160,9 @@ fn a_skipped_marker_is_repaired_whichever_step_a_kill_interrupts() {
 }
 
 #[test]
-fn a_running_forwarder_repairs_a_commit_without_reading_the_topic() {
+fn a_running_forwarder_repairs_a_commit_within_seconds() {
     for place in [Place::Records, Place::Progress, Place::Both] {
         let mut case = Case::new(|device| device.settings.delete_sent = true);
-        case.cluster.borrow_mut().write_only.insert("t".to_owned());
         case.hang(place, End::Commit);
         case.add();
 
@@ -227,6 +237,7 @@ fn a_kill_without_a_skipped_marker_needs_no_permission_to_read() {
 
     case.device.start();
     assert!(case.device.await_sent(10) < Duration::from_secs(1));
+    assert_eq!(case.device.link.borrow().inspections, 0);
     case.assert_exact(());
 }
 
@@ -238,7 +249,7 @@ fn a_repair_that_must_read_the_topic_names_the_permission() {
 
         case.cluster.borrow_mut().write_only.insert("t".to_owned());
         assert_eq!(case.restart(), Err(Incomplete));
-        assert!(case.device.reports("t: the client needs permission to read this topic"));
+        assert!(case.device.reports("committed: the client needs permission to read this topic"));
 
         case.cluster.borrow_mut().write_only.clear();
         assert_eq!(case.restart(), Ok(()));
@@ -247,17 +258,23 @@ fn a_repair_that_must_read_the_topic_names_the_permission() {
 }
 
 #[test]
-fn an_unreadable_hanging_abort_is_ended_after_the_longest_time_limit() {
-    let mut case = Case::new(|_| {});
-    case.hang(Place::Records, End::Abort);
-    case.cluster.borrow_mut().write_only.insert("t".to_owned());
+fn without_permission_to_read_only_the_hanging_partition_waits() {
+    for end in [End::Commit, End::Abort] {
+        let mut case = Case::new(|_| {});
+        case.hang(Place::Records, end);
+        case.cluster.borrow_mut().write_only.insert("t".to_owned());
 
-    case.device.start();
-    case.device.run_for(15 * MINUTE);
-    assert!(case.device.status().error.unwrap().contains("permission to read"));
-    assert_eq!(case.uncommitted_numbers(), Vec::from_iter(0..20));
-    assert!(case.device.await_sent(10) < 2 * MINUTE);
-    case.assert_exact(());
+        append(&partition(&case.device.store, "u", 1, 0), 0..5, 8);
+        case.device.start();
+        case.device.run_for(30 * MINUTE);
+        assert!(case.device.status().error.unwrap().contains("permission to read"));
+        assert_eq!(case.uncommitted_numbers(), Vec::from_iter(0..20));
+        assert_eq!(case.cluster.borrow().numbers("u", 0).len(), 5);
+
+        case.cluster.borrow_mut().write_only.clear();
+        assert!(case.device.await_sent(15) < MINUTE);
+        case.assert_exact(end);
+    }
 }
 
 #[test]
@@ -382,11 +399,32 @@ fn compaction_does_not_hide_the_outcome_of_hanging_progress() {
 }
 
 #[test]
+fn an_erased_last_record_is_not_taken_for_an_abort() {
+    let mut case = Case::new(|_| {});
+    case.hang(Place::Progress, End::Commit);
+    case.erase(19..20);
+
+    assert_eq!((case.restart(), case.device.status().sent), (Ok(()), 0));
+    assert_eq!(case.uncommitted_numbers(), Vec::from_iter(0..19));
+}
+
+#[test]
+fn the_marker_shows_the_outcome_after_its_records_were_deleted() {
+    for (end, sent) in [(End::Commit, 0), (End::Abort, 10)] {
+        let mut case = Case::new(|_| {});
+        case.hang(Place::Progress, end);
+        case.cluster.borrow_mut().delete_before("t", 0, 21);
+
+        assert_eq!((case.restart(), case.device.status().sent), (Ok(()), sent));
+        case.assert_exact(end);
+    }
+}
+
+#[test]
 fn an_outcome_that_the_cluster_no_longer_shows_stops_the_partition() {
     let mut case = Case::new(|_| {});
     case.hang(Place::Progress, End::Commit);
-    case.cluster.borrow_mut().append(None, "t", 0, Message { key: b"19".into(), value: None, time_ms: 1 });
-    case.cluster.borrow_mut().clean("t", true);
+    case.erase(10..20);
 
     for _ in 0..2 {
         assert_eq!(case.restart(), Err(Incomplete));
@@ -487,6 +525,115 @@ fn a_hanging_transaction_behind_that_of_another_producer_is_repaired() {
         case.add();
 
         assert_eq!(case.restart(), Ok(()));
+        case.assert_exact((place, end));
+    }
+}
+
+#[test]
+fn a_transaction_of_another_producer_without_records_is_not_taken_for_ours() {
+    for restarts in [false, true] {
+        let mut case = Case::new(|_| {});
+        open_other_transaction(&case.cluster, "t", 5 * MINUTE);
+        // The last stable offset is now that of the next record.
+        case.cluster.borrow_mut().delete_before("t", 0, 12);
+        case.add();
+        case.device.run_for(Duration::from_secs(1));
+        if restarts {
+            case.device.start();
+        }
+
+        case.device.run_for(MINUTE);
+        assert!(
+            case.device
+                .status()
+                .error
+                .unwrap()
+                .contains("at offset 11; the producer with the id 2 must end it")
+        );
+        assert_eq!(case.device.finish(), Ok(()));
+        assert_eq!(case.uncommitted_numbers(), Vec::from_iter(0..20));
+    }
+}
+
+#[test]
+fn a_stable_offset_below_the_log_start_delays_only_its_partition() {
+    let mut case = Case::new(|_| {});
+    {
+        let mut cluster = case.cluster.borrow_mut();
+        let session = cluster.start_producer(OTHER_PRODUCER, 10 * MINUTE);
+        for _ in 0..4 {
+            cluster.append(Some(&session), "t", 0, Message { key: b"other".into(), value: None, time_ms: 1 });
+        }
+        cluster.delete_before("t", 0, 14);
+    }
+    case.add();
+    case.device.start();
+    case.device.run_for(MINUTE);
+
+    append(&partition(&case.device.store, "u", 1, 0), 0..5, 8);
+    assert!(case.device.await_sent(5) < Duration::from_secs(2));
+    assert_eq!(case.device.finish(), Ok(()));
+    case.assert_exact(());
+}
+
+#[test]
+fn a_hanging_transaction_is_ended_however_many_of_its_records_are_deleted() {
+    // The transaction has the offsets 11 to 20, and two records of another producer follow it.
+    for log_start in 11..=23 {
+        for (end, has_more) in [(End::Commit, false), (End::Commit, true), (End::Abort, false)] {
+            let mut case = Case::new(|_| {});
+            case.hang(Place::Records, end);
+            for _ in 21..log_start {
+                case.cluster.borrow_mut().append(
+                    None,
+                    "t",
+                    0,
+                    Message { key: Vec::new(), value: None, time_ms: 1 },
+                );
+            }
+            case.cluster.borrow_mut().delete_before("t", 0, log_start);
+            if has_more {
+                case.add();
+            }
+
+            assert_eq!(case.restart(), Ok(()));
+            case.assert_exact((log_start, end, has_more));
+        }
+    }
+}
+
+#[test]
+fn an_emptied_partition_needs_no_permission_to_read() {
+    let mut case = Case::new(|_| {});
+    case.cluster.borrow_mut().write_only.insert("t".to_owned());
+    case.cluster.borrow_mut().delete_before("t", 0, 11);
+    case.add();
+
+    assert_eq!(case.restart(), Ok(()));
+    case.assert_exact(());
+}
+
+#[test]
+fn an_operator_can_abort_a_transaction_whose_producer_id_has_expired() {
+    for (place, end) in all_faults() {
+        let mut case = Case::new(|_| {});
+        case.hang(place, end);
+        case.cluster.borrow_mut().expire_producers();
+        case.device.start();
+
+        while case.cluster.borrow().has_open_transaction() {
+            case.device.run_for(MINUTE);
+            let error = case.device.status().error.unwrap();
+            let is_named = error.contains("abort it with kafka-transactions.sh");
+            // The records of an aborted transaction are in no progress, so nothing shows whose they are.
+            assert!(is_named || (place, end) == (Place::Records, End::Abort), "{place:?} {end:?}: {error}");
+
+            let (name, _) = error.split_once(':').unwrap();
+            case.cluster.borrow_mut().abort_by_hand(name.trim_end_matches("-0"));
+        }
+
+        // The cleaner has not run, so the batch header shows the former producer id.
+        assert_eq!(case.device.finish(), Ok(()), "{place:?} {end:?}");
         case.assert_exact((place, end));
     }
 }

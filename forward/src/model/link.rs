@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use kseg_format::Record;
 
-use super::cluster::{Message, Session, SharedCluster};
+use super::cluster::{Entry, Message, Session, SharedCluster, log_start, open_transactions};
 use crate::client::{
-    self, Client, Config, Delivery, Described, Fetched, Isolation, Layout, NO_RECORD, NewTopic,
-    ProducerOptions, Query, Refusal, Visitor,
+    self, Answer, BatchHeader, Client, Config, Delivery, Described, Fetched, Isolation, Layout, NO_RECORD,
+    NewTopic, NoAnswer, Position, ProducerOptions, Producers, Query, Refusal, Visitor,
 };
 use crate::error::Stop;
 use crate::lane::Lane;
@@ -41,6 +41,8 @@ pub(super) struct Link {
     pub(super) random: fastrand::Rng,
     pub(super) downloaded: usize,
     pub(super) uploaded: usize,
+    /// The number of requests for the producer id, with which each inspection starts.
+    pub(super) inspections: usize,
 }
 
 /// Kafka's `producer_byte_rate`. The broker takes each batch at once, and then ignores the connection for a while.
@@ -90,6 +92,7 @@ impl Default for Link {
             random: fastrand::Rng::with_seed(0),
             downloaded: 0,
             uploaded: 0,
+            inspections: 0,
         }
     }
 }
@@ -160,12 +163,27 @@ impl Simulated {
         }
 
         let log = cluster.log(query.topic, query.partition)?;
-        let log = &log[..cluster.visible_end(log, isolation)];
-        let Some(time_ms) = query.time_ms else { return Some(log.len() as u64) };
-        let found = log
-            .iter()
-            .position(|entry| entry.record.as_ref().is_some_and(|record| record.time_ms >= time_ms));
+        let (start, end) = (log_start(log), cluster.visible_end(log, isolation));
+        let time_ms = match query.position {
+            Position::Start => return Some(start as u64),
+            Position::End => return Some(end as u64),
+            Position::Time(_) if cluster.unsearchable.contains(query.topic) => return Some(NO_RECORD),
+            Position::Time(time_ms) => time_ms,
+        };
+        let found = (start..end).find(|&offset| log[offset].time_ms() >= Some(time_ms));
         Some(found.map_or(NO_RECORD, |offset| offset as u64))
+    }
+
+    /// Answers a request that needs the permission to read the topic.
+    fn inspect<T>(&self, topic: &str, partition: u32, read: impl FnOnce(&[Entry]) -> Answer<T>) -> Answer<T> {
+        let cluster = self.cluster.borrow();
+        if cluster.write_only.contains(topic) {
+            return Err(NoAnswer::Forbidden);
+        }
+        if !cluster.answers(topic, partition) {
+            return Err(NoAnswer::Failed("the partition does not answer".to_owned()));
+        }
+        read(cluster.log(topic, partition).unwrap())
     }
 
     fn check_epoch(&self) -> Result<(), Stop> {
@@ -312,8 +330,11 @@ impl Client for Simulated {
     }
 
     fn bounds(&mut self, topic: &str, partition: u32, isolation: Isolation) -> Result<Range<u64>, Stop> {
-        let end = self.offsets(&[Query { topic, partition, time_ms: None }], isolation)?[0];
-        Ok(0..end.ok_or(Stop::Retry("the partition does not answer".to_owned()))?)
+        let queries = [Position::Start, Position::End].map(|position| Query { topic, partition, position });
+        match self.offsets(&queries, isolation)?[..] {
+            [Some(start), Some(end)] => Ok(start.min(end)..end),
+            _ => Err(Stop::Retry("the partition does not answer".to_owned())),
+        }
     }
 
     fn read(
@@ -338,6 +359,9 @@ impl Client for Simulated {
 
             let log = cluster.log(topic, partition).unwrap();
             assert!(offsets.end <= cluster.visible_end(log, isolation) as u64, "a read would wait");
+            if offsets.start < log_start(log) as u64 {
+                return Err(Stop::Retry("the offset is out of range".to_owned()));
+            }
             for (offset, entry) in offsets.clone().zip(&log[offsets.start as usize..]) {
                 bytes += entry.record.as_ref().map_or(78, Message::size);
                 if let Some(record) = entry
@@ -346,18 +370,41 @@ impl Client for Simulated {
                     .filter(|_| isolation == Isolation::Uncommitted || cluster.is_committed(entry))
                 {
                     let key = Some(&record.key[..]).filter(|key| !key.is_empty());
-                    each(Fetched {
-                        offset,
-                        create_time_ms: Some(record.time_ms),
-                        key,
-                        value: record.value.as_deref(),
-                    });
+                    each(Fetched { offset, key, value: record.value.as_deref() });
                 }
             }
         }
 
         self.link.borrow_mut().downloaded += bytes;
         self.carry(bytes)
+    }
+
+    fn producer_id(&mut self, id: &str) -> Result<Answer<Option<i64>>, Stop> {
+        self.exchange()?;
+        self.link.borrow_mut().inspections += 1;
+        Ok(Ok(self.cluster.borrow().producer_id(id)))
+    }
+
+    fn open_transactions(&mut self, partitions: &[(String, u32)]) -> Result<Vec<Answer<Producers>>, Stop> {
+        self.carry(100)?;
+        let describe =
+            |log: &[Entry]| Ok(Producers { log_start: log_start(log) as u64, open: open_transactions(log) });
+        let answers =
+            partitions.iter().map(|(topic, partition)| self.inspect(topic, *partition, describe)).collect();
+        self.carry(0).map(|()| answers)
+    }
+
+    fn batches(&mut self, topic: &str, partition: u32, from: u64) -> Result<Answer<Vec<BatchHeader>>, Stop> {
+        self.carry(100)?;
+        let answer = self.inspect(topic, partition, |log| {
+            if !(log_start(log)..=log.len()).contains(&(from as usize)) {
+                return Err(NoAnswer::OutOfRange);
+            }
+            let headers =
+                (from..).zip(&log[from as usize..]).filter_map(|(offset, entry)| entry.header(offset));
+            Ok(headers.take(3).collect())
+        });
+        self.carry(0).map(|()| answer)
     }
 
     fn start_producer(&mut self, options: &ProducerOptions) -> Result<(), Stop> {

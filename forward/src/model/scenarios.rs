@@ -1,11 +1,11 @@
 //! One test for each rule that the random histories do not check.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use kseg_store::{Store, TopicConfig};
 
 use super::cluster::{Cluster, Message, SharedCluster};
-use super::device::{Device, append, fill, memory_store, partition};
+use super::device::{Device, append, fill, memory_store, partition, record};
 use crate::error::ErrorKind::{Fenced, Incomplete, Refused};
 use crate::progress;
 use crate::settings::PROGRESS_TOPIC;
@@ -262,17 +262,97 @@ fn a_forbidden_or_stalled_topic_delays_only_itself_and_continues_later() {
 
 #[test]
 fn a_recreated_target_that_others_have_filled_is_noticed() {
-    let (cluster, store, mut device) = setup();
-    fill(&store, "t", 0..10);
-    assert_eq!(device.finish(), Ok(()));
+    for at_least_once in [false, true] {
+        let (cluster, store, mut device) = setup();
+        device.settings.at_least_once = at_least_once;
+        fill(&store, "t", 0..10);
+        assert_eq!(device.finish(), Ok(()));
 
-    cluster.borrow_mut().create("t", 1, &[]);
-    for _ in 0..50 {
-        let message = Message { key: Vec::new(), value: None, time_ms: 1_800_000_000_000 };
-        cluster.borrow_mut().append(None, "t", 0, message);
+        cluster.borrow_mut().create("t", 1, &[]);
+        for _ in 0..50 {
+            let message = Message { key: Vec::new(), value: None, time_ms: 1_800_000_000_000 };
+            cluster.borrow_mut().append(None, "t", 0, message);
+        }
+        assert_eq!(device.finish(), Err(Incomplete));
+        assert!(device.reports("set a new source id"));
     }
-    assert_eq!(device.finish(), Err(Incomplete));
-    assert!(device.reports("set a new source id"));
+}
+
+#[test]
+fn a_search_that_finds_nothing_is_no_landmark() {
+    let (cluster, store, mut device) = setup();
+    for (numbers, is_searchable) in [(0..10, true), (10..20, false), (20..30, true)] {
+        cluster.borrow_mut().unsearchable.clear();
+        if !is_searchable {
+            cluster.borrow_mut().unsearchable.insert("t".to_owned());
+        }
+
+        fill(&store, "t", numbers);
+        assert_eq!(device.finish(), Ok(()));
+    }
+    assert_has(&cluster, "t", 0..30);
+}
+
+#[test]
+fn records_that_the_cluster_would_delete_at_once_stop_their_partition() {
+    let day = "86400000";
+    for (config, is_kept) in [
+        (&[("cleanup.policy", "delete"), ("retention.ms", day)][..], false),
+        (&[("cleanup.policy", "compact,delete"), ("retention.ms", day)], false),
+        (&[("cleanup.policy", "compact"), ("retention.ms", day)], true),
+        (
+            &[
+                ("cleanup.policy", "delete"),
+                ("retention.ms", day),
+                ("message.timestamp.type", "LogAppendTime"),
+            ],
+            true,
+        ),
+    ] {
+        let (cluster, store, mut device) = setup();
+        cluster.borrow_mut().create("t", 1, config);
+        let events = partition(&store, "t", 1, 0);
+        let records = [record(0, 8).timestamp(SystemTime::now()), record(1, 8)];
+        events.append_all(records.map(|record| record.key("k"))).unwrap().wait().unwrap();
+
+        device.dry_run().unwrap();
+        assert_eq!(device.reports("t-0: stopped at offset 1: the record is older"), !is_kept, "{config:?}");
+        assert_eq!(device.finish(), if is_kept { Ok(()) } else { Err(Incomplete) }, "{config:?}");
+        assert_has(&cluster, "t", 0..1 + u64::from(is_kept));
+
+        device.settings.send_expired = true;
+        assert_eq!(device.finish(), Ok(()));
+        assert_has(&cluster, "t", 0..2);
+    }
+}
+
+#[test]
+fn records_that_an_open_store_is_about_to_delete_stop_nothing() {
+    let (cluster, store, mut device) = setup();
+    let topic = store.topic_with("t", TopicConfig::new().set("retention.ms", 86_400_000)).unwrap();
+    let records = [record(0, 8), record(1, 8).timestamp(SystemTime::now())];
+    topic.partition(0).unwrap().append_all(records).unwrap().wait().unwrap();
+
+    assert_eq!(device.finish(), Ok(()));
+    assert_has(&cluster, "t", 0..2);
+}
+
+#[test]
+fn a_backlog_beyond_the_size_limit_waits_until_the_limit_is_raised() {
+    let (cluster, store, mut device) = setup();
+    let config =
+        |bytes| [("cleanup.policy", "delete"), ("segment.bytes", "50000"), ("retention.bytes", bytes)];
+    cluster.borrow_mut().create("t", 1, &config("50000"));
+    append(&partition(&store, "t", 1, 0), 0..100, 1000);
+    assert_eq!([device.dry_run(), device.finish()], [Err(Refused); 2]);
+    assert!(device.reports("exceed the topic's retention.bytes"));
+
+    device.start();
+    device.run_for(5 * MINUTE);
+    assert_has(&cluster, "t", []);
+
+    cluster.borrow_mut().create("t", 1, &config("52000"));
+    assert!(device.await_sent(100) < MINUTE);
 }
 
 #[test]

@@ -19,6 +19,7 @@ use super::device::{Device, record};
 use super::disk::Disk;
 use crate::client::Isolation;
 use crate::settings::PROGRESS_TOPIC;
+use crate::status::Problem;
 use crate::sync::rng;
 use crate::test_sample::simulation_seeds;
 
@@ -71,6 +72,8 @@ struct History {
     disk: Disk,
     loses_power: bool,
     fills_disk: bool,
+    /// Whether the cluster deletes records and markers, even those of open transactions.
+    deletes: bool,
     /// The record at each offset has that number.
     partitions: BTreeMap<(&'static str, u32), Partition>,
 }
@@ -102,7 +105,16 @@ impl History {
 
         let loses_power = random.bool();
         let fills_disk = random.bool();
-        History { random, cluster, device, disk, loses_power, fills_disk, partitions: BTreeMap::new() }
+        History {
+            random,
+            cluster,
+            device,
+            disk,
+            loses_power,
+            fills_disk,
+            deletes: false,
+            partitions: BTreeMap::new(),
+        }
     }
 
     fn trace(&self) -> Vec<String> {
@@ -202,6 +214,22 @@ impl History {
         }
     }
 
+    /// Applies retention, `DeleteRecords` or the late stage of compaction to a topic with records.
+    fn delete(&mut self) {
+        let topic = TOPICS[self.random.usize(..TOPICS.len())];
+        let index = self.random.u32(..PARTITIONS);
+        let cluster = &mut *self.cluster.borrow_mut();
+
+        let end = cluster.log(topic, index).map_or(0, Vec::len);
+        match self.random.u8(..5) {
+            0 => cluster.delete_before(topic, index, end),
+            1 | 2 => cluster.delete_before(topic, index, end.saturating_sub(self.random.usize(..30))),
+            3 => cluster.expire_tombstones(topic),
+            _ if cluster.unsearchable.remove(topic) => {}
+            _ => _ = cluster.unsearchable.insert(topic.to_owned()),
+        }
+    }
+
     fn advance(&mut self) {
         if !self.device.is_running() || self.random.u8(..60) == 0 {
             self.device.start();
@@ -221,6 +249,7 @@ impl History {
             }
             3 => self.disturb(),
             4 => self.cluster.borrow_mut().pass(Duration::from_secs(self.random.u64(..20))),
+            5 | 6 if self.deletes => self.delete(),
             _ => {}
         }
         self.device.step();
@@ -311,6 +340,31 @@ fn each_record_arrives_once_through_kills_lost_replies_and_refusals() {
             "{:?}",
             history.device.status().warnings
         );
+    });
+}
+
+#[test]
+fn no_record_is_repeated_while_the_cluster_deletes_records() {
+    for_each_seed(|history| {
+        history.deletes = true;
+        for _ in 0..STEPS {
+            history.advance();
+            history.check_prefixes();
+        }
+
+        history.heal();
+        let result = history.device.finish();
+        let is_complete = history.check_prefixes();
+
+        // Only a skipped marker in a progress topic makes the forwarder look for one that may be gone.
+        let status = history.device.status();
+        let is_undecided = |problem: &Problem| problem.cause.contains("no longer shows whether");
+        assert!(status.problems.iter().all(is_undecided), "{status:#?}");
+        if status.problems.is_empty() {
+            assert!(result.is_ok() && is_complete, "{result:?}");
+        } else {
+            assert!(result.is_err() && history.cluster.borrow().skipped > 0, "{status:#?}");
+        }
     });
 }
 

@@ -109,16 +109,14 @@ impl Book {
 
     /// Returns whether the last commit has not ended in the topic within `grace`, or waits long for another source.
     pub(super) fn hangs(&self, grace: Duration) -> bool {
-        let Some(obstacle) = self.watch.as_ref().and_then(Watch::current_obstacle) else { return false };
-        let is_own = obstacle.offset == self.first || self.topic != self.shared_topic;
-        obstacle.age >= if is_own { grace } else { USUAL_LIFE }
+        let Some(watch) = &self.watch else { return false };
+        let is_suspect = watch.stable == Some(self.first) || self.topic != self.shared_topic;
+        watch.blocked_for(if is_suspect { grace } else { USUAL_LIFE }).is_some()
     }
 
     pub(super) fn hangs_in_shared_topic(&self, grace: Duration) -> bool {
-        let obstacle = self.shared_watch.as_ref().and_then(Watch::current_obstacle);
-        obstacle.is_some_and(|obstacle| {
-            Some(obstacle.offset) == self.owner.shared_offset && obstacle.age >= grace
-        })
+        let stable = self.shared_watch.as_ref().and_then(|watch| watch.blocked_for(grace));
+        stable.is_some() && stable == self.owner.shared_offset
     }
 
     /// Describes a long wait for the topic.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Worker;
-use crate::client::{Described, Isolation, Query};
+use crate::client::{Described, Isolation, NO_RECORD, Position, Query};
 use crate::error::Stop;
 use crate::lane::{Context, HaltKind, Lane};
 use crate::progress::Landmark;
@@ -17,14 +17,14 @@ const OWNER_INTERVAL: Duration = Duration::from_secs(5);
 /// A check is followed by this many times its duration without one.
 const COST_FACTOR: u32 = 50;
 
-/// Returns the timestamp for a lane's next landmark. Records that others write to a new topic are likely to reach it.
-fn landmark_time(lane: &Lane) -> Option<i64> {
-    lane.committed.newest.map(|newest| newest.time_ms.max(0).saturating_add(1))
+/// Returns the newest timestamp that a lane has sent.
+fn newest_ms(lane: &Lane) -> Option<i64> {
+    lane.committed.newest.map(|newest| newest.time_ms.max(0))
 }
 
 pub(super) fn needs_landmark(lane: &Lane) -> bool {
-    let is_outdated = |time_ms| lane.pending.landmark.is_none_or(|landmark| landmark.time_ms != time_ms);
-    lane.expects_records() && landmark_time(lane).is_some_and(is_outdated)
+    let is_outdated = |time_ms| lane.pending.landmark.is_none_or(|landmark| landmark.time_ms < time_ms);
+    lane.expects_records() && newest_ms(lane).is_some_and(is_outdated)
 }
 
 impl Worker {
@@ -85,9 +85,8 @@ impl Worker {
             lanes.filter(|(_, lane)| is_wanted(lane) && is_missing(lane)).map(|(number, _)| number),
         );
 
-        // A landmark needs the end from before the lookup by time.
         let numbers = self.reachable_lanes(is_wanted);
-        let ends = self.look_up(&numbers, |_| None)?;
+        let ends = self.look_up(&numbers, |_| Position::End)?;
         let answered = numbers.iter().zip(&ends).filter_map(|(&number, end)| Some((number, (*end)?)));
         let answered = Vec::from_iter(answered);
         lost.extend(
@@ -102,7 +101,9 @@ impl Worker {
             .map(|(number, _)| *number)
             .filter(|&number| self.lanes[number].pending.landmark.is_some());
         let marked = Vec::from_iter(marked);
-        let found = self.look_up(&marked, |lane| lane.pending.landmark.map(|landmark| landmark.time_ms))?;
+        let found = self.look_up(&marked, |lane| {
+            Position::Time(lane.pending.landmark.expect("the lane is marked").time_ms)
+        })?;
         let mut unverified = BTreeSet::new();
         for (number, found) in marked.into_iter().zip(found) {
             match (found, self.lanes[number].pending.landmark) {
@@ -126,22 +127,26 @@ impl Worker {
         }
 
         let is_complete = answered.len() == numbers.len();
-        self.set_landmarks(
-            answered.into_iter().filter(|(number, _)| !unverified.contains(number)).collect(),
-        )?;
+        let verified =
+            answered.into_iter().map(|(number, _)| number).filter(|number| !unverified.contains(number));
+        self.set_landmarks(verified.collect())?;
         Ok(is_complete)
     }
 
-    /// Records new landmarks for those of the lanes that need one. `ends` has their end offsets in the cluster.
-    fn set_landmarks(&mut self, mut ends: Vec<(usize, u64)>) -> Result<(), Stop> {
-        ends.retain(|(number, _)| needs_landmark(&self.lanes[*number]));
-        let numbers = Vec::from_iter(ends.iter().map(|(number, _)| *number));
-        let found = self.look_up(&numbers, landmark_time)?;
+    /// Records new landmarks for those of the lanes that need one. A search that finds nothing proves nothing.
+    fn set_landmarks(&mut self, mut numbers: Vec<usize>) -> Result<(), Stop> {
+        // Usually a marker is newer than all sent records. Otherwise, the newest of them is the landmark.
+        for later_ms in [1, 0] {
+            numbers.retain(|&number| needs_landmark(&self.lanes[number]));
+            let time_ms =
+                |lane: &Lane| newest_ms(lane).expect("the lane has sent records").saturating_add(later_ms);
+            let found = self.look_up(&numbers, |lane| Position::Time(time_ms(lane)))?;
 
-        for ((number, end), found) in ends.into_iter().zip(found) {
-            let lane = &mut self.lanes[number];
-            if let (Some(found), Some(time_ms)) = (found, landmark_time(lane)) {
-                lane.pending.landmark = Some(Landmark { time_ms, offset: found.min(end) });
+            for (&number, found) in numbers.iter().zip(found) {
+                let lane = &mut self.lanes[number];
+                if let Some(offset) = found.filter(|&offset| offset != NO_RECORD) {
+                    lane.pending.landmark = Some(Landmark { time_ms: time_ms(lane), offset });
+                }
             }
         }
         Ok(())
@@ -164,26 +169,26 @@ impl Worker {
         lane.index < layout.partitions && !layout.leaderless.contains(&lane.index)
     }
 
-    /// Returns for each lane the offset in the cluster at a time, or else the end offset. Uncommitted records count.
+    /// Returns an offset in the cluster for each lane. Uncommitted records count.
     pub(super) fn look_up(
         &mut self,
         numbers: &[usize],
-        time_ms: impl Fn(&Lane) -> Option<i64>,
+        position: impl Fn(&Lane) -> Position,
     ) -> Result<Vec<Option<u64>>, Stop> {
-        self.look_up_with(Isolation::Uncommitted, numbers, time_ms)
+        self.look_up_with(Isolation::Uncommitted, numbers, position)
     }
 
     pub(super) fn look_up_with(
         &mut self,
         isolation: Isolation,
         numbers: &[usize],
-        time_ms: impl Fn(&Lane) -> Option<i64>,
+        position: impl Fn(&Lane) -> Position,
     ) -> Result<Vec<Option<u64>>, Stop> {
         let lanes = numbers.iter().map(|&number| &self.lanes[number]);
         let queries = Vec::from_iter(lanes.map(|lane| Query {
             topic: &lane.topic,
             partition: lane.index,
-            time_ms: time_ms(lane),
+            position: position(lane),
         }));
         if queries.is_empty() {
             return Ok(Vec::new());

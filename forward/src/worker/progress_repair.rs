@@ -11,14 +11,15 @@ use super::book::send;
 use super::stored::Stored;
 use crate::client::ProducerOptions;
 use crate::error::Stop;
+use crate::lane::ABORT_ORPHAN;
 use crate::progress::{Entry, Progress, Undo};
 use crate::progress_log::{HiddenRecord, ProgressLog, RECREATED};
-use crate::watch::Obstacle;
+use crate::watch::{Finding, describe_wait};
 
 impl Worker {
     /// Handles the records of this source that an open transaction hides in `log`. The connection then ends.
     pub(super) fn repair_progress(&mut self, stored: &Stored, log: &ProgressLog) -> Result<Stop, Stop> {
-        let topic = &log.topic;
+        let (topic, start) = (&log.topic, log.read.end);
         let Some(hanging) = log.hanging_records(&mut *self.client)? else {
             return Ok(Stop::Retry(format!("{topic}: waiting for an open transaction of another source")));
         };
@@ -28,30 +29,45 @@ impl Worker {
             )));
         }
 
-        let known = self.lessons.obstacles.entry(topic.clone()).or_default();
-        let obstacle = Obstacle::observe(known, log.read.end, self.client.now());
-        if obstacle.patience.is_some() && !obstacle.is_due() {
-            return Ok(Stop::Retry(format!(
-                "{topic}: the progress is saved, but the transaction at offset {} is still open",
-                obstacle.offset
-            )));
+        let finding = self.find_transactions(&[(topic.clone(), 0)])?.remove(0);
+        let is_own = matches!(finding, Finding::Own { start: own, .. } if own == start);
+        let is_other =
+            matches!(&finding, Finding::Others(open) if open.iter().any(|other| other.start == start));
+        // Any source can write this marker.
+        let may_be_foreign = hanging.first().is_some_and(|first| first.partition == RECREATED);
+        let is_orphan = is_other && !may_be_foreign;
+        if !is_own && !is_orphan {
+            return Ok(Stop::Retry(describe_wait(topic, start, Some(&finding))));
         }
 
-        let records = self.saved_records(stored, log, &hanging);
+        let is_repeated = self.lessons.saved.get(topic) == Some(&start);
+        if is_own || !is_repeated {
+            self.save(topic, &self.saved_records(stored, log, &hanging))?;
+            self.lessons.saved.insert(topic.clone(), start);
+        }
+        if is_orphan {
+            let wait = describe_wait(topic, start, None);
+            return Ok(Stop::Retry(format!("{wait}; {ABORT_ORPHAN}")));
+        }
+
         self.shared.warn(format!("{topic}: aborting a transaction that the cluster has left open"));
-
-        let options = self.producer_options(self.owner_key());
-        if !records.is_empty() {
-            self.client.start_producer(&ProducerOptions { has_transactions: false, ..options.clone() })?;
-            send(&mut *self.client, topic, &records, &self.pace)?;
-            self.client.start_producer(&options)?;
-        }
-
         send(&mut *self.client, topic, &[log.filler()], &self.pace)?;
         self.client.abort()?;
 
-        self.lessons.obstacles.get_mut(topic).into_iter().flatten().for_each(Obstacle::postpone);
-        Ok(Stop::Reconnect)
+        // The marker of this abort can be skipped too.
+        Ok(if is_repeated { Stop::Retry(describe_wait(topic, start, None)) } else { Stop::Reconnect })
+    }
+
+    /// Writes records outside a transaction.
+    fn save(&mut self, topic: &str, records: &[(String, String)]) -> Result<(), Stop> {
+        if records.is_empty() {
+            return Ok(());
+        }
+
+        let options = self.producer_options(self.owner_key());
+        self.client.start_producer(&ProducerOptions { has_transactions: false, ..options.clone() })?;
+        send(&mut *self.client, topic, records, &self.pace)?;
+        self.client.start_producer(&options)
     }
 
     /// Returns the records that must outlast the abort. The next claim stores the owner again.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::Worker;
 use super::connect::refuse_copy;
 use super::stored::{Found, Stored};
-use crate::client::Described;
+use crate::client::{Described, Position};
 use crate::error::Stop;
 use crate::lane::{HaltKind, Lane, Stage};
 use crate::plan;
@@ -95,7 +95,7 @@ impl Worker {
                 && matches!(stored.find(&self.source_id, &lane.key, true), Found::Nothing)
         };
         let numbers = self.reachable_lanes(is_new);
-        let ends = self.look_up(&numbers, |_| None)?;
+        let ends = self.look_up(&numbers, |_| Position::End)?;
 
         let mut expired = BTreeSet::new();
         for (&number, _) in numbers.iter().zip(ends).filter(|(_, end)| end.is_some_and(|end| end > 0)) {

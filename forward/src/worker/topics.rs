@@ -7,7 +7,7 @@ use super::Worker;
 use crate::client::{Config, Described, Layout, NewTopic};
 use crate::error::Stop;
 use crate::lane::HaltKind;
-use crate::plan;
+use crate::plan::{self, Retention};
 use crate::settings::Settings;
 use crate::status::TopicPlan;
 
@@ -287,20 +287,26 @@ impl Worker {
 
     /// Applies the topics' settings to their lanes, and publishes the plan and the risks of those that are new.
     fn report(&mut self, names: &BTreeSet<String>, created: &BTreeMap<&str, Config>) {
-        let mut oldest = BTreeMap::<String, Option<u64>>::new();
+        let settings = &self.shared.settings;
+        let mut new = BTreeSet::new();
         for lane in self.lanes.iter_mut().filter(|lane| names.contains(&lane.topic)) {
             let topic = &self.topics[&lane.topic];
-            lane.batch_bytes = topic.batch_bytes(&self.shared.settings);
-            lane.needs_key =
-                topic.target_config.as_ref().is_some_and(|config| plan::has_policy(config, "compact"));
+            let target = topic.target_config.as_ref();
+            let open_store = self.source.store().is_some().then_some(&topic.config);
+
+            lane.batch_bytes = topic.batch_bytes(settings);
+            lane.needs_key = target.is_some_and(|config| plan::has_policy(config, "compact"));
+            lane.retention =
+                target.map(|config| Retention::new(config, open_store, settings)).unwrap_or_default();
+            lane.check_backlog();
+
             if !topic.is_reported && (topic.layout().is_some() || created.contains_key(lane.topic.as_str())) {
-                let time = oldest.entry(lane.topic.clone()).or_default();
-                *time = time.iter().copied().chain(lane.oldest_ms()).min();
+                new.insert(lane.topic.clone());
             }
         }
 
-        for (name, oldest_ms) in oldest {
-            for risk in self.risks(&self.topics[&name], oldest_ms) {
+        for name in new {
+            for risk in self.risks(&self.topics[&name]) {
                 self.shared.warn(format!("{name}: {risk}"));
             }
 
@@ -313,13 +319,13 @@ impl Worker {
         }
     }
 
-    fn risks(&self, topic: &Topic, oldest_ms: Option<u64>) -> Vec<String> {
+    fn risks(&self, topic: &Topic) -> Vec<String> {
         let settings = &self.shared.settings;
         if topic.layout().is_some_and(|layout| layout.partitions < topic.partitions) {
             return Vec::new();
         }
         let mut risks = match &topic.target_config {
-            Some(target) => plan::risks(&topic.config, target, oldest_ms, settings),
+            Some(target) => plan::risks(&topic.config, target, settings),
             None => vec!["cannot read the topic's settings, so its retention was not checked".to_owned()],
         };
 

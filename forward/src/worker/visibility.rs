@@ -1,15 +1,14 @@
-//! Checks that the transactions have ended in all of their partitions, and applies the remedies where they have not.
+//! Checks that the transactions have ended in all of their partitions.
 //!
 //! On a distant link, the check travels together with the commit, so that it adds no round trip.
 
 use std::time::Duration;
 
 use super::Worker;
-use crate::client::{Delivery, Isolation, Query};
+use crate::client::{Isolation, Position, Query};
 use crate::error::Stop;
-use crate::lane::{Context, HaltKind, Lane, Remedy};
-use crate::progress::Entry;
-use crate::watch::{USUAL_LIFE, Watch};
+use crate::lane::{HaltKind, Lane};
+use crate::watch::{PROMPT, USUAL_LIFE, Watch};
 
 /// The least time that the cluster gets to write a marker.
 const GRACE: Duration = Duration::from_secs(3);
@@ -28,28 +27,29 @@ pub(super) enum Watched {
 impl Worker {
     /// Makes the checks that are due, and applies the remedies. Returns whether a transaction may start.
     pub(super) fn check_visibility(&mut self) -> Result<bool, Stop> {
-        let has_transactions = !self.shared.settings.at_least_once;
-        if !has_transactions {
+        if self.shared.settings.at_least_once {
             self.reveal_plain_records();
         }
 
         self.halt_unreachable_lanes();
         // Under a continuing load, the checks that accompany the commits keep postponing the next one.
         let grace = self.grace();
-        let may_repair = has_transactions && !self.connection.book().is_waiting();
-        let has_remedy = may_repair && self.lanes.iter_mut().any(|lane| lane.remedy(grace).is_some());
+        let may_repair = !self.connection.book().is_waiting();
+        let has_remedy =
+            may_repair && (0..self.lanes.len()).any(|number| self.remedy(number, grace).is_some());
         let is_due = has_remedy || self.time_to_check() == Some(Duration::ZERO);
         if is_due {
             self.look()?;
         }
+        self.look_up_log_starts()?;
 
         self.check_progress_watches()?;
         if self.connection.book().is_waiting() {
             return Ok(false);
         }
 
-        if has_transactions && is_due {
-            self.apply_remedies()?;
+        if is_due {
+            self.apply_remedies(grace)?;
         }
         Ok(true)
     }
@@ -65,7 +65,7 @@ impl Worker {
     /// Counts the records of earlier runs that are visible, for a forwarder that sends nothing.
     pub(super) fn check_earlier_runs(&mut self) -> Result<(), Stop> {
         let numbers = self.reachable_lanes(Lane::has_hidden_records);
-        let offsets = self.look_up_with(Isolation::Committed, &numbers, |_| None)?;
+        let offsets = self.look_up_with(Isolation::Committed, &numbers, |_| Position::End)?;
 
         for (number, stable) in numbers.into_iter().zip(offsets) {
             let lane = &mut self.lanes[number];
@@ -140,7 +140,7 @@ impl Worker {
         });
 
         // During a long wait, the partition may have been truncated.
-        let has_end = |watch: &Watch| watch.end.is_some() && watch.age(started) < GRACE / 2;
+        let has_end = |watch: &Watch| watch.end.is_some() && watch.age(started) < PROMPT;
         let (mut answering, unbounded): (Vec<_>, Vec<_>) =
             watched.into_iter().partition(|&one| self.watch(one).as_ref().is_some_and(has_end));
         let mut silent = Vec::new();
@@ -159,6 +159,31 @@ impl Worker {
         }
 
         self.note_stable_offsets(found);
+        let result = self.note_silence(silent, self.client.now() - started);
+        self.update_ledger();
+        self.publish_health();
+        result
+    }
+
+    /// Completes the checks of the partitions in which deleted records could have moved the last stable offset.
+    fn look_up_log_starts(&mut self) -> Result<(), Stop> {
+        let numbers = self.reachable_lanes(Lane::needs_log_start);
+        if numbers.is_empty() {
+            return Ok(());
+        }
+
+        let started = self.client.now();
+        let log_starts = self.look_up(&numbers, |_| Position::Start)?;
+        let mut silent = Vec::new();
+        for (number, log_start) in numbers.into_iter().zip(log_starts) {
+            let lane = &mut self.lanes[number];
+            lane.watch_mut().log_start = log_start;
+            self.sent += lane.update_visibility();
+            if log_start.is_none() {
+                silent.push(Watched::Lane(number));
+            }
+        }
+
         let result = self.note_silence(silent, self.client.now() - started);
         self.update_ledger();
         self.publish_health();
@@ -190,7 +215,7 @@ impl Worker {
             if let Some(waited) = waited {
                 self.pace.waited(waited);
             }
-            if one == Watched::Home && waited.is_some_and(|waited| waited < GRACE / 2) {
+            if one == Watched::Home && waited.is_some_and(|waited| waited < PROMPT) {
                 self.lessons.fences = 0;
             }
 
@@ -233,7 +258,7 @@ impl Worker {
             }
 
             let lane = &mut self.lanes[number];
-            lane.watch.as_mut().expect("the lane is watched").observe_silence(now);
+            lane.watch_mut().observe_silence(now);
             if lane.is_active() {
                 lane.halt(HaltKind::Stalled, SILENT);
                 self.publish_health();
@@ -246,7 +271,7 @@ impl Worker {
         ((GRACE + self.client.round_trip() * 4) * (1 << self.lessons.fences.min(5))).min(USUAL_LIFE)
     }
 
-    fn fence(&mut self) -> Stop {
+    pub(super) fn fence(&mut self) -> Stop {
         self.lessons.fences += 1;
         Stop::Reconnect
     }
@@ -264,91 +289,11 @@ impl Worker {
         }
         Ok(())
     }
-
-    fn apply_remedies(&mut self) -> Result<(), Stop> {
-        let grace = self.grace();
-        let mut aborts = Vec::new();
-        let mut has_read = false;
-
-        for number in 0..self.lanes.len() {
-            let lane = &mut self.lanes[number];
-            match lane.remedy(grace) {
-                None => {}
-                Some(Remedy::Fence) => return Err(self.fence()),
-                Some(Remedy::Undo) => lane.undo(),
-                Some(Remedy::Inspect(offset)) => {
-                    lane.inspect(offset, &mut *self.client)?;
-                    has_read = true;
-                }
-                Some(Remedy::Locate(offset)) => self.locate(number, offset)?,
-                Some(Remedy::ReadBack) => {
-                    self.sent += lane.read_back(&mut *self.client)?;
-                    has_read = true;
-                }
-                Some(Remedy::Abort) => aborts.push(number),
-                Some(Remedy::Continue) => lane.continue_transaction(),
-            }
-        }
-        if has_read {
-            self.client.release();
-            self.publish_health();
-        }
-
-        let result = self.abort_in(&aborts);
-        if result.is_err() {
-            self.roll_back_lanes();
-        }
-        result
-    }
-
-    /// Looks for the progress from before a transaction of an earlier release, which may start at `offset`.
-    fn locate(&mut self, number: usize, offset: u64) -> Result<(), Stop> {
-        let lane = &mut self.lanes[number];
-        let mut before = lane.committed.undone();
-
-        if before.is_none() {
-            let topic = &self.connection.book().topic;
-            let key = format!("{}/{}", self.source_id, lane.key);
-            let offsets = self.client.bounds(topic, 0, Isolation::Committed)?;
-            self.client.read(topic, 0, offsets, Isolation::Committed, &mut |record| {
-                if record.key == Some(key.as_bytes())
-                    && let Some(Entry::Progress(progress)) = record.value.and_then(Entry::parse)
-                    && progress.after() <= offset
-                {
-                    before = Some(progress);
-                }
-            })?;
-        }
-
-        lane.locate(offset, before.as_ref(), &mut *self.client)?;
-        self.client.release();
-        Ok(())
-    }
-
-    /// Writes an abort marker to the partitions of these lanes.
-    fn abort_in(&mut self, numbers: &[usize]) -> Result<(), Stop> {
-        for &number in numbers {
-            let context = Context { shared: &self.shared, source: &*self.source };
-            let lane = &mut self.lanes[number];
-            if !lane.queue_for_abort(self.client.now(), &mut *self.client, context)? {
-                continue;
-            }
-            self.shared
-                .warn(format!("{}: aborting a transaction that the cluster has left open", lane.name()));
-
-            // A rejected record has added the partition to the transaction too.
-            let deliveries = self.client.flush(self.pace.patience(0))?;
-            lane.roll_back();
-            self.client.abort()?;
-
-            if deliveries.iter().any(|delivery| matches!(delivery, Delivery::Stalled(_))) {
-                return Err(Stop::Reconnect);
-            }
-        }
-        Ok(())
-    }
 }
 
 fn ends_of(places: &[(String, u32)]) -> Vec<Query<'_>> {
-    places.iter().map(|(topic, partition)| Query { topic, partition: *partition, time_ms: None }).collect()
+    places
+        .iter()
+        .map(|(topic, partition)| Query { topic, partition: *partition, position: Position::End })
+        .collect()
 }

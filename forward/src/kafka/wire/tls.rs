@@ -11,16 +11,9 @@ use openssl::ssl::{SslConnector, SslConnectorBuilder, SslMethod, SslStream, SslV
 use openssl::x509::X509;
 use openssl::x509::store::X509StoreBuilder;
 
-use crate::kafka::config::security_protocol;
 use crate::settings::Settings;
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
-
-/// Returns whether librdkafka's connections use TLS.
-pub(super) fn is_required(settings: &Settings) -> bool {
-    let protocol = security_protocol(settings).trim();
-    !["PLAINTEXT", "SASL_PLAINTEXT"].iter().any(|plain| protocol.eq_ignore_ascii_case(plain))
-}
 
 pub(super) fn connect(
     settings: &Settings,
