@@ -239,6 +239,14 @@ const PARTS: &[Part] = &[
         run: |_| conformance::broker_forward::run(conformance::broker_forward::LONG),
     },
     Part {
+        name: "neighbours",
+        schedule: Night(3),
+        about: "50 seeds of `kseg forward` next to other transactions, retention, compaction, deletions, kills and skipped markers",
+        run: |o| {
+            conformance::broker_forward::run_neighbours(o.seed..o.seed.saturating_add(o.share(50).max(10)))
+        },
+    },
+    Part {
         name: "fleet",
         schedule: Night(3),
         about: "8 forwarders behind slow links during a rolling restart of 3 brokers; connecting next to 1,000 sources",

@@ -2,18 +2,21 @@
 
 mod fleet;
 mod login;
+mod neighbours;
+mod process;
 mod skipped_markers;
 mod slow_link;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use kseg_store::{Record, Store, TopicConfig};
 use serde_json::{Value, json};
 
 pub(crate) use self::fleet::run as run_fleet;
+pub(crate) use self::neighbours::run as run_neighbours;
 use super::Oracle;
 use super::broker::{Broker, request};
 use super::golden::temp_dir;
@@ -76,6 +79,7 @@ pub(crate) fn run(size: Size) -> Outcome {
     check.slow_link()?;
     check.tokens()?;
     check.credentials()?;
+    check.other_transaction()?;
     check.archive_and_damage()?;
     check.without_ids()?;
     check.stopped_broker()?;
@@ -288,6 +292,42 @@ impl Check {
             self.forward(&store, &["--command-config", &file], 2, cause)?;
         }
         self.forward(&store, &["--topic", "event"], 2, "no topic").map(drop)
+    }
+
+    /// The forwarder's own connections log in with SCRAM, to find out that an open transaction is another producer's.
+    fn other_transaction(&mut self) -> Outcome {
+        let (path, file) = (self.folder.join("behind"), self.client_file(PASSWORD)?);
+        let store = Store::open(&path).map_err(text)?;
+        append(&store, "behind", 0..10)?;
+        store.close().map_err(text)?;
+
+        // Without its record, the transaction seems to start at the forwarder's first one.
+        let config = json!({"retention.ms": -1});
+        let producer = json!({"transactional.id": "neighbour", "transaction.timeout.ms": 900_000});
+        for op in [
+            json!({"op": "createTopic", "topic": "behind", "partitions": PARTITIONS, "config": config}),
+            json!({"op": "producer", "name": "neighbour", "config": producer}),
+            json!({"op": "begin", "name": "neighbour"}),
+            json!({"op": "send", "name": "neighbour", "topic": "behind", "records": [{"value": ""}]}),
+            json!({"op": "deleteRecords", "topic": "behind", "offset": 1}),
+        ] {
+            request(&mut self.java, op)?;
+        }
+
+        let mut forwarder = process::Forwarder::new(&path, "behind");
+        forwarder.start(
+            &self.kseg,
+            &format!("127.0.0.1:{}", self.secure_port),
+            &["--command-config", &file],
+        )?;
+        let named = "behind-0: waiting for an open transaction at offset 0; the producer with the id";
+        let is_named =
+            process::poll(Instant::now() + process::LIMIT, || Ok(forwarder.messages().contains(named)))?;
+        ensure(is_named, forwarder.report("the other producer is not named"))?;
+
+        request(&mut self.java, json!({"op": "abort", "name": "neighbour"}))?;
+        forwarder.finish(Instant::now() + process::LIMIT).map_err(|problem| forwarder.report(&problem))?;
+        self.expect(("behind", 0), None, 0..10)
     }
 
     /// An archive and its store share their progress. Damage stops one partition until the user skips it.

@@ -6,25 +6,23 @@
 use std::fs;
 use std::io::Write;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
-use std::thread::{scope, sleep};
+use std::path::Path;
+use std::thread::scope;
 use std::time::{Duration, Instant};
 
 use kseg_store::{Record, Store};
 use serde_json::json;
 
+use super::process::{Forwarder, LIMIT, poll};
 use super::{Broker, Link, Oracle, ensure, request, text};
 use crate::conformance::link::Request;
 use crate::replay::decode_base64;
-use crate::{Outcome, ports, shell};
+use crate::{Outcome, ports};
 
 /// The releases that must skip the markers. Others may keep them until the broker is back.
 const AFFECTED: &[&str] = &["4.3.0", "4.3.1", "4.3.2", "4.4.0"];
 /// The time after which another release counts as one that keeps its markers.
 const GRACE: Duration = Duration::from_secs(10);
-/// The time limit of each step.
-const LIMIT: Duration = Duration::from_secs(120);
 
 /// The node ids. The stable node is also the controller and the transaction coordinator.
 const RESTARTED: &str = "1";
@@ -56,9 +54,8 @@ struct Source {
     /// The source's topics on the restarted node.
     leaderless: Vec<String>,
     ending: Ending,
-    path: PathBuf,
     store: Store,
-    forwarder: Option<Child>,
+    forwarder: Forwarder,
 }
 
 impl Source {
@@ -75,7 +72,8 @@ impl Source {
                 let leaderless = topics(&name)[place].to_vec();
                 let path = folder.join(&name);
                 let store = Store::open(&path).map_err(text)?;
-                sources.push(Source { name, leaderless, ending, path, store, forwarder: None });
+                let forwarder = Forwarder::new(&path, &name);
+                sources.push(Source { name, leaderless, ending, store, forwarder });
             }
         }
         Ok(sources)
@@ -94,37 +92,6 @@ impl Source {
         let partition = self.store.topic(&self.topic()).and_then(|topic| topic.partition(0)).map_err(text)?;
         let records = numbers.map(|number| Record::new(number.to_string()));
         partition.append_all(records).and_then(|ack| ack.wait()).map(drop).map_err(text)
-    }
-
-    fn start(&mut self, kseg: &Path, address: &str, arguments: &[&str]) -> Outcome {
-        assert!(self.forwarder.is_none(), "{} has a forwarder", self.name);
-        let messages = fs::File::options().create(true).append(true).open(self.path.with_extension("log"));
-
-        let mut command = shell::command(kseg);
-        command.arg("forward").arg(&self.path).args(arguments);
-        command.args(["--source-id", &self.name, "--bootstrap-server", address]);
-        command.stdout(Stdio::null()).stderr(messages.map_err(text)?);
-        self.forwarder = Some(command.spawn().map_err(text)?);
-        Ok(())
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut child) = self.forwarder.take() {
-            child.kill().and_then(|()| child.wait()).ok();
-        }
-    }
-
-    /// Waits until the forwarder exits with 0.
-    fn finish(&mut self, deadline: Instant) -> Outcome {
-        let child = self.forwarder.as_mut().expect("the forwarder has started");
-        let has_exited = poll(deadline, || Ok(child.try_wait().map_err(text)?.is_some()))?;
-        if !has_exited {
-            return Err("the forwarder does not finish".to_owned());
-        }
-
-        let status = child.wait().map_err(text)?;
-        self.forwarder = None;
-        if status.success() { Ok(()) } else { Err(format!("the forwarder failed with {status}")) }
     }
 
     /// Returns the numbers that Java's `read_committed` consumer finds.
@@ -147,7 +114,7 @@ impl Source {
         if is_following {
             poll(deadline, || Ok(self.consume(java)?.len() as u64 >= count))?;
         } else {
-            self.finish(deadline)?;
+            self.forwarder.finish(deadline)?;
         }
 
         let found = self.consume(java)?;
@@ -157,36 +124,11 @@ impl Source {
         let runs = found.chunk_by(|a, b| a + 1 == *b).map(|run| run[0]..run[0] + run.len() as u64);
         Err(format!("expected the records 0..{count}, found {:?}", Vec::from_iter(runs)))
     }
-
-    /// Returns `problem` with the source's name and the last messages of its forwarders.
-    fn report(&self, problem: &str) -> String {
-        let messages = fs::read_to_string(self.path.with_extension("log")).unwrap_or_default();
-        let lines = Vec::from_iter(messages.lines());
-        let last = lines[lines.len().saturating_sub(5)..].iter().map(|line| format!("\n      {line}"));
-        format!("\n    {}: {problem}{}", self.name, String::from_iter(last))
-    }
-}
-
-impl Drop for Source {
-    fn drop(&mut self) {
-        self.kill();
-    }
 }
 
 /// Returns the topics of a source's records and of its progress.
 fn topics(source: &str) -> [String; 2] {
     [format!("records-of-{source}"), format!("kseg-forward-progress-{source}")]
-}
-
-/// Returns whether `condition` holds before `deadline`. It is checked at least once.
-fn poll(deadline: Instant, mut condition: impl FnMut() -> Result<bool, String>) -> Result<bool, String> {
-    while !condition()? {
-        if Instant::now() >= deadline {
-            return Ok(false);
-        }
-        sleep(Duration::from_millis(200));
-    }
-    Ok(true)
 }
 
 fn tool(java: &mut Oracle, class: &str, arguments: &[&str]) -> Result<String, String> {
@@ -302,16 +244,16 @@ impl<'a> Scenario<'a> {
     /// Runs the command for the sources that have no forwarder, and checks the first `count` records of all sources.
     fn deliver(&mut self, count: u64, stage: &str) -> Outcome {
         let address = format!("127.0.0.1:{}", self.stable.port);
-        let following = Vec::from_iter(self.sources.iter().map(|source| source.forwarder.is_some()));
-        for source in self.sources.iter_mut().filter(|source| source.forwarder.is_none()) {
-            source.start(self.kseg, &address, &[])?;
+        let following = Vec::from_iter(self.sources.iter().map(|source| source.forwarder.is_started()));
+        for source in self.sources.iter_mut().filter(|source| !source.forwarder.is_started()) {
+            source.forwarder.start(self.kseg, &address, &[])?;
         }
 
         let deadline = Instant::now() + LIMIT;
         let mut problems = String::new();
         for (source, is_following) in self.sources.iter_mut().zip(following) {
             if let Err(problem) = source.expect(&mut self.java, count, is_following, deadline) {
-                problems += &source.report(&problem);
+                problems += &source.forwarder.report(&problem);
             }
         }
         ensure(problems.is_empty(), format!("skipped markers, {stage}:{problems}"))
@@ -337,7 +279,7 @@ impl<'a> Scenario<'a> {
 
         let address = self.link.address.to_string();
         for source in &mut self.sources {
-            source.start(self.kseg, &address, &["--follow", "--command-config", &settings])?;
+            source.forwarder.start(self.kseg, &address, &["--follow", "--command-config", &settings])?;
         }
 
         let deadline = Instant::now() + LIMIT;
@@ -345,7 +287,7 @@ impl<'a> Scenario<'a> {
             let id = source.transactional_id();
             let is_held =
                 poll(deadline, || Ok(self.link.held().iter().any(|request| request.contains(&id))))?;
-            ensure(is_held, source.report("the forwarder does not commit"))?;
+            ensure(is_held, source.forwarder.report("the forwarder does not commit"))?;
         }
 
         // A forwarder that gives up waiting must not abort its transaction by connecting again.
@@ -362,7 +304,7 @@ impl<'a> Scenario<'a> {
     fn end_transactions(&mut self) -> Outcome {
         let mut aborted = Vec::new();
         for source in self.sources.iter_mut().filter(|source| source.ending == Ending::Abort) {
-            source.kill();
+            source.forwarder.kill();
             aborted.push(source.transactional_id());
         }
 
@@ -429,7 +371,10 @@ impl<'a> Scenario<'a> {
     fn restart_broker(&mut self) -> Outcome {
         // Replacing the client ends its producers, which could otherwise fence the next forwarders.
         self.java = self.stable.client()?;
-        self.sources.iter_mut().filter(|source| source.ending == Ending::Commit).for_each(Source::kill);
+        self.sources
+            .iter_mut()
+            .filter(|source| source.ending == Ending::Commit)
+            .for_each(|source| source.forwarder.kill());
         self.link.hold(|_| false);
 
         self.restarted.start()?;
