@@ -255,7 +255,10 @@ fn a_missing_or_altered_object_is_reported_by_name() {
             if name.ends_with(".log") {
                 let error = fixture.archive.restore(fixture.path("target")).unwrap_err();
                 assert!(error.to_string().contains(&name), "{error}");
-                assert_eq!(fs::read_dir(fixture.path("target")).unwrap().count(), 0);
+                let notice_and_lock =
+                    [".lock", "kseg-topics.json"].map(|name| fixture.path("target").join(name));
+                assert_eq!(files(&fixture.path("target")), notice_and_lock);
+                fs::remove_dir_all(fixture.path("target")).unwrap();
             }
         }
         fs::write(object, original).unwrap();
