@@ -71,10 +71,14 @@ pub fn main_with(
     let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
     let args = match Args::try_parse_from(&arguments) {
         Ok(args) => args,
-        Err(error) => {
+        Err(error) if error.use_stderr() => {
+            terminal::log(error.render().to_string().trim_end());
+            return ExitCode::from(2);
+        }
+        Err(help) => {
             // The help is not worth an error if nobody reads it.
-            let _ = error.print();
-            return ExitCode::from(if error.use_stderr() { 2 } else { 0 });
+            let _ = help.print();
+            return ExitCode::SUCCESS;
         }
     };
 

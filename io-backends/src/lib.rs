@@ -70,6 +70,8 @@ mod sync;
 #[cfg(feature = "testing")]
 mod testing;
 mod ticket;
+#[doc(hidden)]
+pub mod units;
 
 #[doc(hidden)]
 pub use crate::append::flush_mark::unflushed_from;

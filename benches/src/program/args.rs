@@ -6,10 +6,11 @@ use std::time::Duration;
 use crate::{Plan, SyncPolicy, Workload};
 use clap::Parser;
 use kseg_format::Codec;
+use kseg_io_backends::units::{parse_duration, parse_size};
 
 use crate::bench::check_rate;
 use crate::program::Result;
-use crate::program::quantity::{Rate, count, duration, mib_per_second, percent, rate, size, whole_rate};
+use crate::program::quantity::{Rate, count, mib_per_second, percent, rate, seconds, whole_rate};
 
 const DEFAULT: Plan = Plan { rounds: 12, slice: Duration::from_millis(50) };
 const QUICK: Plan = Plan { rounds: 6, slice: Duration::from_millis(15) };
@@ -71,9 +72,9 @@ pub(crate) struct Args {
     /// a sparse index, each next to its alternative
     #[arg(long, conflicts_with_all = ["backends", "scenarios", "rate", "rates", "store", "soak", "render", "CustomWorkload"])]
     pub(crate) design: bool,
-    /// MiB per second of the stream in `mixed`, such as 50, 50m or 1g; `catch-up` has half of it [default: that of the
+    /// Rate of the stream in `mixed`, such as 50MB/s, or 50 for 50 MiB/s; `catch-up` has half of it [default: that of the
     /// baseline, or about 40 % of what a store writes to this disk]
-    #[arg(long, value_name = "MIB", value_parser = mib_per_second, conflicts_with = "render")]
+    #[arg(long, value_name = "RATE", value_parser = mib_per_second, conflicts_with = "render")]
     pub(crate) stream_rate: Option<f64>,
     /// Append records through kseg-store instead of batches to kseg-log, with rolls and retention
     #[arg(long, conflicts_with = "render")]
@@ -93,19 +94,19 @@ pub(crate) struct Args {
     pub(crate) tiny: bool,
     /// Run each candidate continuously for this long, such as 60s, 10m or 1h, and record time series. Runs the `mixed`
     /// scenario unless scenarios or a workload are given
-    #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Duration")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "Duration")]
     #[arg(conflicts_with_all = ["quick", "full", "tiny", "seconds", "render"])]
     pub(crate) soak: Option<Duration>,
     /// Override the base length of a slice: the time that one candidate runs in one round. The default scenarios run up to 6
     /// times as long, but are not extended beyond 3 s [default: 0.05, or more on a disk with slow syncs]
-    #[arg(long, value_name = "SECONDS", value_parser = duration, help_heading = "Duration")]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds, help_heading = "Duration")]
     seconds: Option<Duration>,
     /// Run this many rounds of every scenario and candidate. A verdict needs at least 6, and a soak has 1 by default
     #[arg(long, value_name = "COUNT", value_parser = count, help_heading = "Duration")]
     pub(crate) rounds: Option<usize>,
     /// End within this time, such as 10m: leave out rounds and scenarios that do not fit, and use spare time for
     /// undecided rows [default: 155s, or 1m with --quick; none if other flags select the workloads, backends or duration]
-    #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Duration")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "Duration")]
     #[arg(conflicts_with_all = ["soak", "render"])]
     time_limit: Option<Duration>,
 
@@ -138,11 +139,11 @@ pub(crate) struct Args {
 #[group(conflicts_with_all = ["scenarios", "render"])]
 #[command(next_help_heading = "Custom workload (replaces the built-in scenarios)")]
 struct CustomWorkload {
-    /// Record size, such as 100, 4k or 1MiB; k is 1024 [default: 1k, or the batch size if smaller]
-    #[arg(long, value_name = "SIZE", value_parser = size)]
+    /// Record size, such as 100, 4k or 1MiB; k and KiB are 1024, and kB is 1000 [default: 1k, or the batch size if smaller]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size::<usize>)]
     record_size: Option<usize>,
     /// Batch size before compression [default: 16k, or the record size if larger]
-    #[arg(long, value_name = "SIZE", value_parser = size)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size::<usize>)]
     batch_size: Option<usize>,
     /// Concurrent producers [default: 1]
     #[arg(long, value_name = "COUNT", value_parser = count)]

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use kseg_format::Codec;
+use kseg_io_backends::units::parse_duration;
 
 use crate::bench::check_rate;
 use crate::error::BenchError;
@@ -141,17 +142,15 @@ impl FromStr for SyncPolicy {
 
     fn from_str(text: &str) -> Result<SyncPolicy, BenchError> {
         let word = text.trim().to_ascii_lowercase();
-        let number = |suffix| word.strip_suffix(suffix)?.trim_end().parse::<u64>().ok();
         let batches = parse_count(&word).and_then(|count| NonZeroU32::new(count.try_into().ok()?));
         let policy = match word.as_str() {
             "never" => Some(SyncPolicy::Never),
             "end" => Some(SyncPolicy::AtEnd),
             "always" | "1" => Some(SyncPolicy::EveryAppend),
-            _ => batches.map(SyncPolicy::EveryBatches).or_else(|| {
-                let interval =
-                    number("ms").map(Duration::from_millis).or(number("s").map(Duration::from_secs));
-                interval.map(SyncPolicy::Interval)
-            }),
+            "0" => None,
+            _ => batches
+                .map(SyncPolicy::EveryBatches)
+                .or_else(|| parse_duration(text).ok().map(SyncPolicy::Interval)),
         };
         policy.ok_or_else(|| {
             BenchError::Asked(format!(
@@ -168,7 +167,7 @@ impl fmt::Display for SyncPolicy {
             SyncPolicy::AtEnd => f.write_str("end"),
             SyncPolicy::EveryAppend => f.write_str("always"),
             SyncPolicy::EveryBatches(count) => write!(f, "{count}"),
-            SyncPolicy::Interval(interval) => write!(f, "{}ms", interval.as_millis()),
+            SyncPolicy::Interval(interval) => write!(f, "{}ms", interval.as_micros() as f64 / 1e3),
         }
     }
 }

@@ -176,10 +176,12 @@ fn a_closed_pipe_ends_the_run_quietly() {
 #[test]
 fn bad_flags_fail_with_the_cause() {
     let dir = tempfile::tempdir().unwrap();
-    let cases: [(&[&str], &str); 25] = [
+    let cases: [(&[&str], &str); 27] = [
         (&["--stream-rate", "0"], "MiB per second"),
         (&["--stream-rate", "5", "--sync", "always"], "mixed"),
-        (&["--soak", "soon"], "60s"),
+        (&["--soak", "60"], "the unit is missing"),
+        (&["--batch-size", "4.096"], "thousands"),
+        (&["--batch-size", "4\rx"], "'4\u{fffd}x'"),
         (&["--soak", "0"], "100ms"),
         (&["--soak", "1s", "--quick"], "--quick"),
         (&["--quick", "--full"], "--full"),

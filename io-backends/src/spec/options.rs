@@ -4,10 +4,12 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::spec::{Cache, Engine};
+use crate::units::parse_size;
 
 /// The tuning options of a backend, written after its name as comma-separated `key=value` pairs.
 ///
-/// Sizes are in bytes, with an optional suffix `k` (KiB) or `m` (MiB). `None` selects the default.
+/// Sizes are in bytes, with an optional unit. `k` and `KiB` are 1,024 bytes, `kB` is 1,000, and larger units follow the same
+/// rule. `None` selects the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Options {
@@ -135,25 +137,33 @@ impl Options {
         if self.has(key) {
             return Err(format!("{key} is given twice"));
         }
-        let number = |from: u32, to: u32| Some(in_range(value, from, to)).transpose();
+        let count = |max: u32| match value.parse() {
+            Ok(count) if (1..=max).contains(&count) => Ok(Some(count)),
+            _ => Err(format!("{key} must be a whole number from 1 to {max}, not {value:?}")),
+        };
+        let size = |from: u32, to: u32| match parse_size::<u64>(value).map(u32::try_from) {
+            Ok(Ok(bytes)) if (from..=to).contains(&bytes) => Ok(Some(bytes)),
+            Ok(_) => Err(format!("{key} must be from {} to {}, not {value:?}", Size(from), Size(to))),
+            Err(error) => Err(format!("{key}: {error}")),
+        };
         let switch = || match value {
             "on" => Ok(Some(true)),
             "off" => Ok(Some(false)),
             _ => Err(format!("{key} must be on or off, not {value:?}")),
         };
         match key {
-            "depth" => self.depth = number(1, 1024)?,
-            "entries" => self.entries = number(1, 32_768)?,
-            "inline" => self.inline = number(0, 64 << 20)?,
+            "depth" => self.depth = count(1024)?,
+            "entries" => self.entries = count(32_768)?,
+            "inline" => self.inline = size(0, 64 << 20)?,
             "registered" => self.registered = switch()?,
-            "chunk" => self.chunk = number(4 << 10, 64 << 20)?,
-            "cache" => self.cache = number(0, 2 * GIB)?,
-            "tail" => self.tail = number(0, GIB)?,
-            "preallocate" => self.preallocate = number(0, GIB)?,
+            "chunk" => self.chunk = size(4 << 10, 64 << 20)?,
+            "cache" => self.cache = size(0, 2 * GIB)?,
+            "tail" => self.tail = size(0, GIB)?,
+            "preallocate" => self.preallocate = size(0, GIB)?,
             "zeroed" if value == "auto" => self.zeroed_auto = true,
-            "zeroed" => self.zeroed = number(4 << 10, GIB)?,
-            "writebehind" => self.write_behind = number(64 << 10, GIB)?,
-            "dirty" => self.dirty = number(1 << 20, GIB)?,
+            "zeroed" => self.zeroed = size(4 << 10, GIB)?,
+            "writebehind" => self.write_behind = size(64 << 10, GIB)?,
+            "dirty" => self.dirty = size(1 << 20, GIB)?,
             "index" if matches!(value, "mmap" | "cache") => self.mapped_indexes = Some(value == "mmap"),
             "index" => return Err(format!("index must be mmap or cache, not {value:?}")),
             "dsync" => self.dsync = switch()?,
@@ -164,20 +174,6 @@ impl Options {
         }
         Ok(())
     }
-}
-
-/// Parses a number with an optional `k` or `m` suffix and checks its range.
-fn in_range(value: &str, from: u32, to: u32) -> Result<u32, String> {
-    let (digits, unit) = match value.as_bytes().last() {
-        Some(b'k') => (&value[..value.len() - 1], 1 << 10),
-        Some(b'm') => (&value[..value.len() - 1], 1 << 20),
-        _ => (value, 1),
-    };
-    let plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-    let number = digits.parse::<u32>().ok().filter(|_| plain).and_then(|number| number.checked_mul(unit));
-    number
-        .filter(|number| (from..=to).contains(number))
-        .ok_or_else(|| format!("{value:?} is not a number from {} to {}", Size(from), Size(to)))
 }
 
 /// A byte count that displays with a `k` or `m` suffix.
@@ -271,6 +267,8 @@ mod tests {
         let odd = "std,zeroed=1024k".parse::<BackendSpec>().unwrap();
         assert_eq!(odd.to_string(), "std,zeroed=1m");
         assert_eq!(odd.to_string().parse(), Ok(odd));
+        assert_eq!("std,zeroed=1MiB".parse(), Ok(odd));
+        assert_eq!("std,zeroed=1MB".parse::<BackendSpec>().unwrap().options.zeroed, Some(1_000_000));
     }
 
     #[test]
@@ -289,14 +287,15 @@ mod tests {
             ("std,depth=4", "requires uring"),
             ("uring,depth=4,depth=8", "depth is given twice"),
             ("std,zeroed=1m,dsync=on,zeroed=1m", "zeroed is given twice"),
-            ("uring,depth=0", "from 1 to 1k"),
-            ("uring,depth=1025", "from 1 to 1k"),
-            ("uring,depth=+4", "is not a number"),
-            ("uring,depth=", "is not a number"),
-            ("uring,depth=k", "is not a number"),
-            ("uring,entries=4294967296", "is not a number"),
+            ("uring,depth=0", "from 1 to 1024"),
+            ("uring,depth=1025", "from 1 to 1024"),
+            ("uring,depth=1k", "whole number"),
+            ("uring,depth=", "whole number"),
+            ("uring,depth=k", "whole number"),
+            ("uring,entries=4294967296", "whole number"),
             ("std,zeroed=4194304k", "from 4k to 1024m"),
-            ("std,zeroed=1g", "is not a number"),
+            ("std,zeroed=2g", "from 4k to 1024m"),
+            ("std,zeroed=8.192", "zeroed: the comma or point"),
             ("std,index=on", "index must be mmap or cache"),
             ("memory,index=mmap", "index requires"),
             ("std,dsync=yes", "dsync must be on or off"),
