@@ -11,7 +11,6 @@ use crate::{Codec, Error, Result};
 /// Values by Kafka topic key.
 pub(crate) type Settings = BTreeMap<String, String>;
 
-const MAX_PARTITIONS: u32 = 10_000;
 const FLUSH_MS: &str = "flush.ms";
 const POLICY: &str = "cleanup.policy";
 
@@ -59,6 +58,9 @@ pub(crate) fn are_lost(settings: &Settings) -> bool {
 }
 
 impl TopicConfig {
+    /// The most partitions that a new topic can have.
+    pub const MAX_PARTITIONS: u32 = 10_000;
+
     /// Creates a configuration that names no settings.
     pub fn new() -> Self {
         Self::default()
@@ -161,8 +163,9 @@ impl TopicConfig {
                 "topic {topic}: cannot change the partition count from {current} to {count}, because keys \
                  would move to other partitions; create a new topic"
             ))),
-            None if !(1..=MAX_PARTITIONS).contains(&count) => Err(Error::invalid(format!(
-                "topic {topic}: expected 1 to {MAX_PARTITIONS} partitions, found {count}"
+            None if !(1..=Self::MAX_PARTITIONS).contains(&count) => Err(Error::invalid(format!(
+                "topic {topic}: expected 1 to {} partitions, found {count}",
+                Self::MAX_PARTITIONS
             ))),
             _ => Ok(count.cast_signed()),
         }
