@@ -74,9 +74,9 @@ pub(crate) fn run(args: &ArchiveArgs) -> Result<bool> {
 
 /// Opens an archive without any request.
 pub(crate) fn open(url: &str) -> Result<Archive> {
-    let report = |error: &kseg_archive::Error| errln!("kseg: {}; retrying", ui::escape(error.to_string()));
+    let report = |error: &kseg_archive::Error| errln!("kseg: {error}; retrying");
     Archive::open(url).map(|archive| archive.on_retry(report)).map_err(|error| match error {
-        kseg_archive::Error::InvalidInput(message) => Error::Usage(ui::escape(message)),
+        kseg_archive::Error::InvalidInput(message) => Error::Usage(message),
         error => error.into(),
     })
 }
@@ -124,7 +124,7 @@ fn timestamp(time: SystemTime) -> Timestamp {
 }
 
 fn warn(warnings: &[String]) {
-    warnings.iter().for_each(|warning| errln!("kseg: warning: {}", ui::escape(warning)));
+    warnings.iter().for_each(|warning| errln!("kseg: warning: {warning}"));
 }
 
 fn print_gaps(gaps: &[Gap], json: bool) -> Result<()> {
@@ -141,7 +141,7 @@ fn print_gaps(gaps: &[Gap], json: bool) -> Result<()> {
         ];
         rows.push("gap", &cells)?;
     }
-    gaps.iter().for_each(|gap| errln!("kseg: warning: {}", ui::escape(gap.to_string())));
+    gaps.iter().for_each(|gap| errln!("kseg: warning: {gap}"));
     rows.flush()
 }
 

@@ -56,7 +56,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<bool> {
         error => Error::Store(error),
     })?;
     for warning in &report.warnings {
-        errln!("kseg: warning: {}", ui::escape(warning));
+        errln!("kseg: warning: {warning}");
     }
     for topic in &report.removed_topics {
         errln!(

@@ -2,6 +2,7 @@
 
 mod archived;
 mod filter;
+mod lossy;
 mod output;
 mod select;
 pub(crate) mod source;
@@ -32,7 +33,8 @@ use transactions::Transaction;
 ///
 /// Safe while a broker or kseg append writes to the partition: it writes nothing, maps nothing and takes no lock. An
 /// incomplete batch at the end of the log is not printed. A damaged batch is an error that names the file, position and
-/// offset. Transaction markers are not shown; records of aborted transactions are, unless you pass --isolation read_committed.
+/// offset. Transaction markers are not shown, and neither are the records of aborted transactions.
+/// At an open transaction, the output stops with a message. --isolation read_uncommitted prints all records.
 ///
 /// A data directory is printed one partition at a time, and each line starts with the partition. Start and end positions
 /// apply to each partition, and --count applies to the total.
@@ -42,8 +44,9 @@ use transactions::Transaction;
 /// are not errors. Records that are only in an archive cause a warning and do not change the exit code, unless --offset
 /// requests one from a partition folder. --follow fails if it finds the partition deleted.
 ///
-/// --offsets, --timestamps, --headers and --key add tab-separated fields before the value, in that order. A
-/// null key or value prints as empty; use --json to distinguish the two. Control characters are escaped only on a terminal.
+/// --offsets, --timestamps, --headers and --key add tab-separated fields before the value, in that order. Control
+/// characters are escaped only on a terminal. Text cannot represent a null, a newline, or a separator inside a field. The first
+/// record of each such kind causes a warning; use --json for an exact copy.
 ///
 /// Exit codes: 0 success (including a closed output pipe), 1 some data could not be read, 2 usage error.
 #[derive(Debug, Args)]
@@ -67,7 +70,7 @@ pub(crate) struct CatArgs {
     #[arg(long, value_name = "TIME", value_parser = time::parse_arg, allow_negative_numbers = true)]
     end_time: Option<Timestamp>,
     /// Which transactional records to print
-    #[arg(long, value_enum, ignore_case = true, value_name = "LEVEL", default_value_t = Isolation::ReadUncommitted)]
+    #[arg(long, value_enum, ignore_case = true, value_name = "LEVEL", default_value_t = Isolation::SkipAborted)]
     isolation: Isolation,
     /// Stop after this many records
     #[arg(long, short, value_name = "N")]
@@ -98,12 +101,15 @@ const EXAMPLES: &str = "\
 Examples:
   kseg cat data/words-0 --offset 1000 --count 10
   kseg cat data/words-0 --time 2024-10-05T02:00:00Z --timestamps
-  kseg cat data/orders-0 -o -10 --isolation read_committed
+  kseg cat data/orders-0 -o -10 --isolation read_uncommitted
   kseg cat data/orders-0 --time 2024-10-05 --end-time 2024-10-06 --value-contains refund
   kseg cat s3://backups/app/orders-0 --time 2024-10-05
   kseg cat data --topic orders
   kseg cat data --key-equals customer-42 --offsets
   kseg cat data/words-0 --offset latest --follow --json";
+
+/// The advice for a transaction that ends the output.
+const UNCOMMITTED_HINT: &str = "--isolation read_uncommitted prints all records";
 
 /// The minimum polling interval of `--follow`.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
@@ -117,7 +123,10 @@ enum Isolation {
     /// All records
     #[value(alias = "read-uncommitted")]
     ReadUncommitted,
-    /// Skip aborted records and stop at the first open transaction, or wait for it with --follow
+    /// Skip aborted records and stop at the first record of an open transaction, or wait for it with --follow
+    #[value(alias = "skip-aborted")]
+    SkipAborted,
+    /// Also stop for a transaction that began before the start position, as a Kafka consumer does. This reads earlier records
     #[value(alias = "read-committed")]
     ReadCommitted,
 }
@@ -285,7 +294,7 @@ fn print_log(args: &CatArgs, path: &Path, label: Option<&Partition>, out: &mut O
 fn report_blocked(status: &Status, path: &Path, action: &str, out: &mut Output<'_>) -> Result<()> {
     let Status::Blocked(Transaction { offset, producer }) = status else { return Ok(()) };
     out.message(&format!(
-        "{}: {action} the open transaction of producer {producer} at offset {offset}",
+        "{}: {action} the open transaction of producer {producer} at offset {offset}; {UNCOMMITTED_HINT}",
         path.display()
     ))
 }

@@ -62,12 +62,8 @@ impl Change {
     pub(crate) fn text(&self, access: Access) -> String {
         let simulated = access == Access::ReadOnly
             && !matches!(self.kind, Kind::Missing | Kind::UnexplainedGap | Kind::Warning);
-        let mut text = String::from(if simulated { "(dry run) " } else { "" });
-        // File names can contain terminal control characters.
-        for c in format!("{}: {}", self.path.display(), self.message).chars() {
-            if c.is_control() { text.extend(c.escape_default()) } else { text.push(c) }
-        }
-        text
+        let prefix = if simulated { "(dry run) " } else { "" };
+        format!("{prefix}{}: {}", ui::path(&self.path), ui::escape(&self.message))
     }
 
     /// Prints the change on standard error.

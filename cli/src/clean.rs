@@ -15,6 +15,7 @@ use std::sync::OnceLock;
 use clap::{Args, Subcommand};
 use kseg_cleaner::{Cleaner, CleanerOptions, Manager, ManagerOptions, NullKey};
 use kseg_io_backends::Backend;
+use kseg_io_backends::units::{UnitError, parse_size};
 use kseg_log::{ConfigSources, SystemClock, TopicPartition};
 
 use crate::config::SourceArgs;
@@ -92,10 +93,14 @@ enum Action {
         /// Confirm that files may be changed (required)
         #[arg(long)]
         write: bool,
-        /// Maximum bytes read and written per second
-        #[arg(long, value_name = "BYTES")]
+        /// Maximum bytes read and written per second, such as 50MB/s
+        #[arg(long, value_name = "RATE", value_parser = parse_rate)]
         rate: Option<f64>,
     },
+}
+
+fn parse_rate(text: &str) -> Result<f64, UnitError> {
+    parse_size::<u64>(text.trim().trim_end_matches("/s")).map(|bytes| bytes as f64)
 }
 
 #[derive(Debug, Args)]
@@ -119,7 +124,7 @@ struct Common {
 #[derive(Debug, Args)]
 struct Cleaning {
     /// Memory for the offset map, which needs 24 bytes per key
-    #[arg(long, default_value_t = 128 << 20, value_name = "BYTES")]
+    #[arg(long, default_value = "128MiB", value_name = "SIZE", value_parser = parse_size::<usize>)]
     map_bytes: usize,
     /// Include logs that do not exceed min.cleanable.dirty.ratio
     #[arg(long)]

@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use kseg_format::MetaProperties;
+use kseg_io_backends::units::parse_size;
 use kseg_log::ConfigSources;
 use kseg_log::verify::NodeAssignment;
 
@@ -67,7 +68,7 @@ pub(crate) struct DoctorArgs {
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
     /// Log data to verify at most; the checks of transactions and timestamps may each read as much again
-    #[arg(long, value_name = "SIZE", default_value = "4GiB", value_parser = |text: &str| parse_size::parse_size(text))]
+    #[arg(long, value_name = "SIZE", default_value = "4GiB", value_parser = parse_size::<u64>)]
     max_read: u64,
     /// Report the disk when this share of its space or inodes is used
     #[arg(long, value_name = "PERCENT", default_value_t = 85, value_parser = clap::value_parser!(u64).range(..=100))]

@@ -210,7 +210,7 @@ impl fmt::Display for Error {
             Error::Io { path, what, source } => write!(f, "{}: {what}: {source}", path.display()),
             Error::Log(error) => error.fmt(f),
             Error::Store(error) => error.fmt(f),
-            Error::Archive(error) => f.write_str(&crate::ui::escape(error.to_string())),
+            Error::Archive(error) => error.fmt(f),
             Error::Refused { input, first, last, source } => {
                 write!(f, "{}: at line {first}", input.display())?;
                 if first != last {

@@ -13,8 +13,10 @@ mod origin;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
+use kseg_io_backends::units::parse_duration_in;
 
 #[cfg(feature = "forward")]
 pub(crate) use self::command::run;
@@ -77,9 +79,10 @@ pub(crate) struct ForwardArgs {
     /// Store the progress in this compacted topic, which sources may share [default: one topic for each source]
     #[arg(long, value_name = "NAME")]
     progress_topic: Option<String>,
-    /// Give up if errors prevent any progress for this many seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 60, conflicts_with = "follow")]
-    timeout: u64,
+    /// Give up if errors prevent any progress for this long, such as 90s or 10m. A number alone is seconds
+    #[arg(long, value_name = "DURATION", default_value = "60s", conflicts_with = "follow")]
+    #[arg(value_parser = |text: &str| parse_duration_in(text, "s"))]
+    timeout: Duration,
     /// Print JSON lines
     #[arg(long)]
     json: bool,

@@ -22,6 +22,7 @@ mod foreign;
 mod forward;
 mod groups;
 mod json;
+mod limit;
 mod losses;
 mod ls;
 mod manual;
@@ -102,8 +103,9 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let matches = Cli::command().try_get_matches().unwrap_or_else(|error| compat::suggest(error).exit());
-    let command = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
+    let matches =
+        Cli::command().try_get_matches().unwrap_or_else(|error| stderr::exit_with(compat::suggest(error)));
+    let command = Cli::from_arg_matches(&matches).unwrap_or_else(|error| stderr::exit_with(error)).command;
     if let Err(error) = archive::refuse_urls(&matches) {
         errln!("kseg: {error}");
         return ExitCode::from(2);

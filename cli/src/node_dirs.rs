@@ -37,7 +37,7 @@ impl NodeDirs {
 pub(crate) fn of(server_properties: &Path) -> Result<NodeDirs> {
     let properties = read_properties(server_properties)?;
     let hint = encoding_mistake(&properties).map(|mistake| format!("; {mistake}")).unwrap_or_default();
-    let usage = |reason| usage(server_properties, format!("{reason}{}", ui::escape(&hint)));
+    let usage = |reason| usage(server_properties, format!("{reason}{hint}"));
     let dirs = from_properties(&properties).map_err(|reason| usage(reason.to_owned()))?;
     let all = dirs.all();
     let is_missing = |dir: &PathBuf| dir.try_exists().is_ok_and(|exists| !exists);

@@ -100,7 +100,7 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
         bar.finish_and_clear();
         let report = report.map_err(kseg_log::Error::from)?;
         for finding in report.findings.iter().filter(|finding| finding.severity == Severity::Error) {
-            errln!("kseg: not repaired: {}: {}", ui::path(&finding.path), ui::escape(&finding.message));
+            errln!("kseg: not repaired: {}: {}", ui::path(&finding.path), finding.message);
         }
         healthy &= report.is_healthy();
     }

@@ -1,19 +1,44 @@
-//! Writes messages to standard error. Unlike std's macros, these helpers do not panic on a closed pipe.
+//! Writes messages to standard error, with control characters escaped. Unlike std's macros, it does not panic on a closed pipe.
 
-use std::fmt;
 use std::io::Write as _;
 
-/// Prints a line to standard error like [`eprintln!`], ignoring write errors.
+use clap::error::ContextValue;
+
+use crate::ui;
+
+/// Prints one line to standard error like [`eprintln!`]. Escapes control characters and ignores write errors.
 macro_rules! errln {
-    ($($message:tt)*) => { $crate::stderr::write_stderr(format_args!("{}\n", format_args!($($message)*))) };
+    ($($message:tt)*) => { $crate::stderr::write_line(&format!($($message)*)) };
 }
 pub(crate) use errln;
 
-/// Writes a whole message to standard error.
-pub(crate) fn write_stderr(message: impl fmt::Display) {
-    let message = message.to_string();
-    match std::io::stderr().lock().write_all(message.as_bytes()) {
-        // There is nowhere to report the failure, so the command continues.
-        Ok(()) | Err(_) => {}
+/// Implements [`errln!`].
+pub(crate) fn write_line(message: &str) {
+    write_unescaped(&(ui::escape(message) + "\n"));
+}
+
+/// Writes text that is already escaped, or that must equal the output of Kafka's tools.
+pub(crate) fn write_unescaped(text: &str) {
+    // There is nowhere to report a failure, so the command continues.
+    let _ = std::io::stderr().lock().write_all(text.as_bytes());
+}
+
+/// Prints a usage error, the help or the version, and exits.
+pub(crate) fn exit_with(mut error: clap::Error) -> ! {
+    if !error.use_stderr() {
+        error.exit();
     }
+
+    // Rendering would drop the escape sequences in a quoted argument, and keep its newlines.
+    let context: Vec<_> = error.context().map(|(kind, value)| (kind, value.clone())).collect();
+    for (kind, value) in context {
+        if let ContextValue::String(text) = value {
+            error.insert(kind, ContextValue::String(ui::escape(text)));
+        }
+    }
+
+    for line in error.render().to_string().lines() {
+        write_line(line);
+    }
+    std::process::exit(error.exit_code())
 }

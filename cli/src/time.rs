@@ -9,8 +9,6 @@ use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
 use kseg_format::Timestamp;
 
-use crate::stderr::errln;
-
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 const EXPECTED: &str = "expected milliseconds since 1970, or a time such as 2024-10-05T02:00:00Z";
 
@@ -47,7 +45,7 @@ impl TimeArg {
     }
 }
 
-/// Parses Unix milliseconds, `@` and Unix seconds, a [`pasted`] time, or ISO 8601 such as `2024-10-05T02:00:00.123Z`,
+/// Parses Unix milliseconds with an optional `ms`, `@` and Unix seconds, a [`pasted`] time, or ISO 8601 such as `2024-10-05T02:00:00.123Z`,
 /// `2024-10-05 02:00+02:00` or `2024-10-05`.
 ///
 /// The default zone of ISO 8601 is UTC. Fractions are truncated to milliseconds. Returns `None` for invalid input.
@@ -56,7 +54,8 @@ pub(crate) fn parse(text: &str) -> Option<i64> {
 }
 
 fn parse_any(text: &str) -> Result<i64, String> {
-    let exact = text.parse().ok().or_else(|| parse_iso(text)).or_else(|| parse_seconds(text));
+    let number = text.strip_suffix("ms").unwrap_or(text).parse().ok();
+    let exact = number.or_else(|| parse_iso(text)).or_else(|| parse_seconds(text));
     exact.map_or_else(|| pasted::parse(text), Ok)
 }
 
@@ -99,6 +98,14 @@ pub(crate) fn likely_unit(number: i64) -> Option<(&'static str, i64)> {
     }
 }
 
+/// Works like [`likely_unit`] for a number that is a year of this century.
+fn likely_year(number: i64) -> Option<(&'static str, i64)> {
+    if !(2001..2100).contains(&number) {
+        return None;
+    }
+    Some(("a year", parse(&format!("{number}-01-01"))?))
+}
+
 /// Reads digits such as `20240101120000` as a date and time from 1970 to 2099.
 fn compact_date(number: i64) -> Option<i64> {
     let digits = format!("{number:0<17}");
@@ -106,11 +113,12 @@ fn compact_date(number: i64) -> Option<i64> {
     ("1970".."2100").contains(&&digits[..4]).then_some(ms)
 }
 
-/// Parses an argument of a command that deletes.
+/// Parses an argument of a command that judges a doubtful time itself.
 pub(crate) fn parse_checked(text: &str) -> Result<TimeArg, String> {
     let text = text.trim();
     let ms = parse_any(text)?;
-    let doubt = text.parse().ok().and_then(likely_unit).map(|(unit, likely)| {
+    let other_unit = text.parse().ok().and_then(|number| likely_unit(number).or_else(|| likely_year(number)));
+    let doubt = other_unit.map(|(unit, likely)| {
         let (read, likely) = (format(ms), format(likely));
         format!("{text} is read as milliseconds ({read}), but looks like {unit}; if so, write {likely}")
     });
@@ -119,27 +127,18 @@ pub(crate) fn parse_checked(text: &str) -> Result<TimeArg, String> {
     Ok(TimeArg { time: Timestamp::new(ms), doubt, is_number, lacks_zone })
 }
 
-/// Parses an argument of a command that reads, and warns about a number in another unit.
+/// Parses an argument, and refuses a number that seems to be in another unit.
 pub(crate) fn parse_arg(text: &str) -> Result<Timestamp, String> {
     let TimeArg { time, doubt, .. } = parse_checked(text)?;
-    doubt.inspect(|doubt| errln!("kseg: warning: {doubt}"));
-    Ok(time)
+    doubt.map_or(Ok(time), |doubt| Err(format!("{doubt}, or else {}ms", time.get())))
 }
 
 /// The units of an age, with their milliseconds.
 const UNITS: [(&str, i64); 5] = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
-/// Parses an age into milliseconds. The unit is required, because a wrong guess would delete too much.
-pub(crate) fn parse_age(text: &str) -> Result<i64, &'static str> {
-    (UNITS.into_iter())
-        .find_map(|(unit, ms)| text.strip_suffix(unit)?.trim().parse::<i64>().ok()?.checked_mul(ms))
-        .filter(|&age| age >= 0)
-        .ok_or("expected a whole number and one of the units ms, s, m, h and d, such as 7d")
-}
-
-/// Works like [`parse_age`], and also accepts `0`.
-pub(crate) fn parse_period(text: &str) -> Result<Duration, &'static str> {
-    Ok(Duration::from_millis(if text == "0" { 0 } else { parse_age(text)?.unsigned_abs() }))
+/// Returns the whole milliseconds of `duration`, or `i64::MAX` if it has more.
+pub(crate) fn to_millis(duration: Duration) -> i64 {
+    duration.as_millis().try_into().unwrap_or(i64::MAX)
 }
 
 /// Formats milliseconds in the largest unit that divides them.
@@ -170,6 +169,7 @@ mod tests {
             951_868_799_999,
             4_107_542_400_000,
             -62_135_596_800_000,
+            i64::MAX,
         ] {
             assert_eq!(parse(&format(ms)), Some(ms), "{}", format(ms));
         }

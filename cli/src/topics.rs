@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use clap::builder::RangedI64ValueParser;
 use clap::{Args, Subcommand};
 use kseg_format::Uuid;
 use kseg_io_backends::StdBackend;
@@ -11,6 +12,7 @@ use kseg_log::{
     ConfigOrigin, ConfigResolver, ConfigSources, LogConfig, LogDir, LogDirOptions, ResolvedConfig, Topic,
     TopicSurvey,
 };
+use kseg_store::TopicConfig;
 
 use crate::config::{KnownSources, SourceArgs, key_values};
 use crate::data_dir::{self, Access};
@@ -60,8 +62,8 @@ enum Action {
         dir: PathBuf,
         /// The topic's name
         topic: String,
-        /// Number of partitions
-        #[arg(long, default_value_t = 1, value_name = "N")]
+        /// Number of partitions, at most 10000
+        #[arg(long, default_value_t = 1, value_name = "N", value_parser = partition_count())]
         partitions: i32,
         /// A Kafka topic setting; may be repeated
         #[arg(long = "config", value_name = "KEY=VALUE")]
@@ -106,8 +108,8 @@ enum Action {
         /// Reset a setting to its default; may be repeated
         #[arg(long = "delete-config", value_name = "KEY")]
         delete_config: Vec<String>,
-        /// New number of partitions; must exceed the current number
-        #[arg(long, value_name = "N")]
+        /// New number of partitions; must exceed the current number, and is at most 10000
+        #[arg(long, value_name = "N", value_parser = partition_count())]
         partitions: Option<i32>,
         /// Allow changing a broker's directory
         #[arg(long)]
@@ -135,6 +137,11 @@ enum Action {
         #[arg(long, value_name = "BACKUP")]
         from: PathBuf,
     },
+}
+
+/// Returns a parser that applies the store's limit. The log reports a count that is too low for the topic.
+fn partition_count() -> RangedI64ValueParser<i32> {
+    clap::value_parser!(i32).range(0..=i64::from(TopicConfig::MAX_PARTITIONS))
 }
 
 /// Runs the command.

@@ -1,9 +1,11 @@
 //! `kseg trim`: offline retention.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use kseg_format::{Offset, Timestamp};
+use kseg_io_backends::units::parse_duration;
 use kseg_log::repair::{Plan, StepKind, Trim};
 use kseg_log::{Clock, SystemClock};
 
@@ -12,6 +14,7 @@ use crate::config::SourceArgs;
 use crate::data_dir::{Access, offline_target};
 use crate::error::{Error, Result};
 use crate::json::Line;
+use crate::limit::parse_limit;
 use crate::stderr::errln;
 use crate::target::{self, Partition};
 use crate::time::TimeArg;
@@ -36,13 +39,13 @@ pub(crate) struct TrimArgs {
     /// A data directory or partition folder
     path: PathBuf,
     /// Delete records older than this, such as 90m, 12h or 7d
-    #[arg(long, group = "limit", value_name = "AGE", value_parser = time::parse_age)]
-    older_than: Option<i64>,
+    #[arg(long, group = "limit", value_name = "AGE", value_parser = parse_duration)]
+    older_than: Option<Duration>,
     /// Delete records before this time, such as 2024-10-05T02:00:00Z
     #[arg(long, group = "limit", value_name = "TIME", value_parser = time::parse_checked)]
     before: Option<TimeArg>,
-    /// Reduce each partition to at most this size, such as 10GiB. 4k is 4,000 bytes, and 4KiB is 4,096
-    #[arg(long, group = "limit", value_name = "SIZE", value_parser = parse_max_size)]
+    /// Reduce each partition to at most this size, such as 10GiB. 4kB is 4,000 bytes, and 4KiB or 4k is 4,096
+    #[arg(long, group = "limit", value_name = "SIZE", value_parser = parse_limit)]
     max_size: Option<u64>,
     /// Delete one partition's records below this offset
     #[arg(long, group = "limit", value_name = "OFFSET", value_parser = clap::value_parser!(i64).range(0..))]
@@ -66,10 +69,6 @@ pub(crate) struct TrimArgs {
     sources: SourceArgs,
 }
 
-fn parse_max_size(text: &str) -> std::result::Result<u64, String> {
-    parse_size::parse_size(text).map_err(|error| format!("{error}; write a size such as 500MB or 10GiB"))
-}
-
 pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
     let target = offline_target(&args.path)?;
     let mut trim = Trim::new(if args.write { Access::Write } else { Access::ReadOnly }.backend());
@@ -82,7 +81,8 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
         None => {}
     }
     let before = args.before.as_ref().map(|before| before.time);
-    trim.before_time = before.max(args.older_than.map(|age| Timestamp::new(now_ms.saturating_sub(age))));
+    trim.before_time =
+        before.max(args.older_than.map(|age| Timestamp::new(now_ms.saturating_sub(time::to_millis(age)))));
     (trim.max_bytes, trim.before_offset) = (args.max_size, args.before_offset.map(Offset::new));
     (trim.topics, trim.force, trim.dry_run) = (args.topic.clone(), args.force, !args.write);
     trim.retention_at = args.retention.then_some(Timestamp::new(now_ms));
@@ -150,9 +150,8 @@ fn warn_about_consumers(plan: &Plan, other_dirs: &[PathBuf]) {
             let (first, last) = (deleted.start.get().max(*offset), deleted.end.get() - 1);
             if first <= last {
                 errln!(
-                    "kseg: warning: {}: group {} has not read offsets {first} to {last}",
-                    ui::path(&step.path),
-                    ui::escape(group)
+                    "kseg: warning: {}: group {group} has not read offsets {first} to {last}",
+                    ui::path(&step.path)
                 );
             }
         }

@@ -1,14 +1,17 @@
-//! Checks before appending to a broker's data directory.
+//! Checks before appending to a data directory.
 
 use kseg_io_backends::{Backend, StdBackend};
+use kseg_log::config::NodeAssignment;
 use kseg_log::file_scan::image::DirSnapshot;
 use kseg_log::own_files::deletion_marker;
 use kseg_log::{ConfigResolver, ConfigSources, TopicPartition};
+use kseg_store::TopicConfig;
 
 use super::{AppendArgs, split_partition_path};
 use crate::data_dir::DataDir;
 use crate::error::{Error, Result};
 use crate::stderr::errln;
+use crate::{node, ui};
 
 /// Refuses a broker's internal topic unless `--force` is given. Changes nothing.
 pub(super) fn refuse_internal_topic(
@@ -56,6 +59,53 @@ pub(super) fn refuse_deleted_topic(data: &DataDir, partition: &TopicPartition) -
         disk.names().sync_dir(dir)?;
     }
     Ok(())
+}
+
+/// Refuses a partition that its topic does not have, because no store or broker would read the records.
+///
+/// A topic that consists only of folders has no fixed count, and can grow up to the store's limit.
+pub(super) fn refuse_unknown_partition(
+    data: &DataDir,
+    partition: &TopicPartition,
+    sources: &ConfigSources,
+) -> Result<()> {
+    let (dir, topic, index) = (data.dir.path(), &partition.topic, partition.partition.unsigned_abs());
+    let is_in_cluster = data.config.is_broker_dir() && data.config.is_broker_topic(topic);
+    let count = if is_in_cluster {
+        count_in_cluster(data, topic, sources)
+    } else {
+        let snapshot = DirSnapshot::load(&StdBackend::new(), dir)?;
+        snapshot.topics()?.get(topic).map(|entry| entry.partitions.unsigned_abs())
+    };
+
+    let (folder, max) = (dir.join(partition.to_string()), TopicConfig::MAX_PARTITIONS);
+    match count {
+        Some(count) if index < count => Ok(()),
+        _ if index >= max && !data.dir.has(partition)? => {
+            Err(Error::invalid(&folder, format!("a topic has at most {max} partitions, numbered from 0")))
+        }
+        Some(count) => {
+            let command = if is_in_cluster {
+                format!("kafka-topics.sh --alter --topic {topic}")
+            } else {
+                format!("kseg topics alter {} {topic}", ui::shell_word(dir))
+            };
+            let cause =
+                format!("topic {topic} has {}, numbered from 0", ui::count(count.into(), "partition"));
+            Err(Error::invalid(&folder, cause)
+                .or_remedy(format!("to add this one, run `{command} --partitions {}`", index + 1)))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Returns the partition count of a broker's topic, if a readable metadata log has it.
+fn count_in_cluster(data: &DataDir, topic: &str, sources: &ConfigSources) -> Option<u32> {
+    let dir = data.dir.path();
+    let metadata_dir = sources.metadata_dir.as_deref().unwrap_or(dir);
+    let node =
+        NodeAssignment::read(&StdBackend::new(), metadata_dir, node::identity(dir)?.node_id?).ok()??;
+    node.partition_count(data.dir.topic(topic).ok()??.id)
 }
 
 /// Warns about the consequences of appending if `data` is a broker's directory.

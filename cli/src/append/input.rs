@@ -9,6 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
+use encoding_rs_io::DecodeReaderBytesBuilder;
 
 use crate::error::{Error, Result};
 
@@ -47,8 +48,10 @@ pub(crate) enum Wait<'i> {
 
 impl Input {
     /// Opens `path`, or standard input if it is `None`.
-    pub(crate) fn open(path: Option<&Path>) -> Result<Input> {
-        let (name, len, source): (PathBuf, Option<u64>, Box<dyn Read + Send>) = match path {
+    ///
+    /// With `is_text`, a byte order mark at the start is removed, and UTF-16 becomes UTF-8. Other input is never changed.
+    pub(crate) fn open(path: Option<&Path>, is_text: bool) -> Result<Input> {
+        let (name, len, mut source): (PathBuf, Option<u64>, Box<dyn Read + Send>) = match path {
             Some(path) => {
                 let failed = |error| Error::io(path, "open", error);
                 let file = File::open(path).map_err(failed)?;
@@ -60,10 +63,14 @@ impl Input {
             }
             None => ("standard input".into(), None, Box::new(io::stdin())),
         };
+        if is_text {
+            source =
+                Box::new(DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(source));
+        }
+
         let (sender, chunks) = bounded(CHUNKS_WAITING);
         // The thread exits at the end of the input or when the receiver is dropped.
         thread::spawn(move || {
-            let mut source = source;
             loop {
                 let mut chunk = vec![0; CHUNK];
                 let read = match source.read(&mut chunk) {
@@ -163,7 +170,7 @@ mod tests {
     fn lines(bytes: &[u8]) -> Vec<Vec<u8>> {
         let file = tempfile::NamedTempFile::new().expect("file");
         std::fs::write(file.path(), bytes).expect("write");
-        let mut input = Input::open(Some(file.path())).expect("open");
+        let mut input = Input::open(Some(file.path()), false).expect("open");
         let mut lines = Vec::new();
         loop {
             match input.next(usize::MAX, None).expect("line") {

@@ -1,6 +1,5 @@
 //! Decodes a JSON line, as written by hand, by `kseg cat --json` or by `kcat -J`.
 
-use std::cell::RefCell;
 use std::fmt;
 
 use base64::Engine as _;
@@ -10,25 +9,30 @@ use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::Timestamps;
-use super::line::{LineError, is_utf16, timestamp};
+use super::line::{LineError, RecordTime, timestamp};
 use super::warnings::{Warning, Warnings};
-use crate::ui;
+use crate::{time, ui};
 
 /// The most array elements and object members in a JSON line. Each one takes far more memory parsed than as text.
 const JSON_VALUES_MAX: usize = 500_000;
-const FIELD_NAMES: [&str; 6] = ["key", "value", "payload", "headers", "ts", "timestamp"];
+/// The fields of a record, each with the names that it can have in any letter case.
+const FIELDS: [&[&str]; 4] = [&["key"], &["value", "payload"], &["headers"], &["ts", "timestamp"]];
 /// The fields in which `kcat -J` describes the origin of a record.
 const KCAT_NAMES: [&str; 7] =
     ["topic", "partition", "offset", "tstype", "broker", "key_schema_id", "value_schema_id"];
-/// The most fields that a warning names.
-const NAMES_MAX: usize = 10;
+/// The fields in which `cat`, `dump` and `find` describe a record.
+#[rustfmt::skip]
+const KSEG_NAMES: [&str; 19] = [
+    "type", "v", "topic", "partition", "offset", "seq", "batch", "file", "pos", "control", "control_type", "coordinator_epoch",
+    "pid", "epoch", "record_type", "record_version", "decoded_key", "decoded_value", "decode_error",
+];
 
 type OwnedHeader = (Vec<u8>, Option<Vec<u8>>);
 
 /// The decoded contents of a JSON line.
 #[derive(Debug, Default)]
 pub(super) struct Fields {
-    pub(super) timestamp: Option<Timestamp>,
+    pub(super) time: RecordTime,
     pub(super) key: Option<Vec<u8>>,
     pub(super) value: Option<Vec<u8>>,
     pub(super) headers: Vec<OwnedHeader>,
@@ -57,6 +61,49 @@ impl<'l> Object<'l> {
             && self.get("v") == Some("1")
             && self.get("offset").is_some()
     }
+
+    /// Returns the names of the fields that the exporting program adds to a record.
+    fn origin_fields(&self) -> &'static [&'static str] {
+        if self.is_from_kseg() {
+            &KSEG_NAMES
+        } else if self.is_from_kcat() {
+            &KCAT_NAMES
+        } else {
+            &[]
+        }
+    }
+
+    /// Returns the JSON text of each of the [`FIELDS`]. Fails if a member would be dropped.
+    fn record_fields(&self) -> Result<[Option<&'l str>; 4], LineError> {
+        let origin_fields = self.origin_fields();
+        let mut fields = [None; 4];
+        for (name, json) in &self.0 {
+            let is_name = |known: &&str| name.trim().eq_ignore_ascii_case(known);
+            let Some(index) = FIELDS.iter().position(|names| names.iter().any(is_name)) else {
+                if origin_fields.contains(&name.as_str()) {
+                    continue;
+                }
+                return Err(LineError(format!(
+                    "unknown field \"{}\"; a record has key, value, headers and ts. Move the field into the value, \
+                     or pass --format lines to store whole lines",
+                    ui::preview(Some(name.as_bytes()))
+                )));
+            };
+
+            // A null value is a tombstone. Any other null only means that the field is absent.
+            let is_absent = |json| json == "null" && FIELDS[index][0] != "value";
+            match (fields[index], json.get()) {
+                (None, json) => fields[index] = Some(json),
+                (Some(earlier), json) if is_absent(earlier) => fields[index] = Some(json),
+                (Some(earlier), json) if json == earlier || is_absent(json) => {}
+                (Some(_), _) => {
+                    let names = FIELDS[index].join(" or ");
+                    return Err(LineError(format!("the field {names} is given twice; remove one of them")));
+                }
+            }
+        }
+        Ok(fields)
+    }
 }
 
 impl<'l> Deserialize<'l> for Object<'l> {
@@ -82,7 +129,7 @@ impl<'l> Visitor<'l> for Object<'l> {
 
 pub(super) fn decode(
     line: &[u8],
-    timestamps: Timestamps,
+    timestamps: Option<Timestamps>,
     warnings: &mut Warnings,
 ) -> Result<Fields, LineError> {
     if line.len() > JSON_VALUES_MAX
@@ -99,7 +146,7 @@ pub(super) fn decode(
             (widened.as_str(), Some(error.valid_up_to() + 1))
         }
     };
-    let object: Object<'_> = serde_json::from_str(text).map_err(|error| explain(line, &error))?;
+    let object: Object<'_> = serde_json::from_str(text).map_err(|error| not_an_object(line, &error))?;
     if let Some(column) = invalid
         && !object.is_from_kcat()
     {
@@ -114,104 +161,61 @@ pub(super) fn decode(
             )));
         }
     }
-    if object.0.iter().any(|(name, _)| record_field(name).is_some_and(|known| known != name)) {
-        warnings.raise(Warning::FieldName);
-    }
-    let time = ["ts", "timestamp"]
-        .into_iter()
-        .filter_map(|name| object.get(name))
-        .min_by_key(|time| *time == "null");
-    let timestamp = match time {
-        _ if timestamps != Timestamps::Field => None,
-        None => {
-            warnings.raise(Warning::NoTimeField);
-            None
-        }
-        Some("null") => None,
-        Some(json) if json.starts_with('"') => {
-            timestamp(&nested::<String>("the timestamp", json)?, warnings)?
-        }
-        Some(json) => timestamp(json, warnings)?,
-    };
-    let Some(value) = object.get("value").or_else(|| object.get("payload")) else {
+
+    let [key, value, headers, time] = object.record_fields()?;
+    let Some(value) = value else {
         return Err(LineError(
             "missing field \"value\"; use null for a tombstone, or --format lines to store whole lines"
                 .into(),
         ));
     };
 
-    if !object.is_from_kseg() {
-        warn_of_dropped_fields(&object, warnings);
-        if timestamps == Timestamps::Now && time.is_some_and(|json| json != "null") && !object.is_from_kcat()
-        {
-            warnings.raise(Warning::DroppedTime);
+    let time = match (timestamps, time) {
+        (Some(Timestamps::Now), _) | (None, None) => RecordTime::Now,
+        (Some(Timestamps::None), _) | (_, Some("null")) => RecordTime::Given(None),
+        (Some(Timestamps::Field), None) => {
+            warnings.raise(Warning::NoTimeField);
+            RecordTime::Given(None)
         }
-    }
+        (Some(Timestamps::Field) | None, Some(json)) => {
+            let text = if json.starts_with('"') { nested("the timestamp", json)? } else { json.to_owned() };
+            let timestamp = timestamp(&text, warnings)?;
+            // An export has the milliseconds that were stored, however unlikely they are.
+            if timestamps.is_none() && object.origin_fields().is_empty() {
+                refuse_other_unit(timestamp)?;
+            }
+            RecordTime::Given(timestamp)
+        }
+    };
 
-    let decoder = Decoder { widened: invalid.is_some(), warnings: RefCell::new(warnings) };
+    let decoder = Decoder { widened: invalid.is_some() };
     Ok(Fields {
-        timestamp,
-        key: decoder.bytes("key", object.get("key").unwrap_or("null"))?,
+        time,
+        key: decoder.bytes("key", key.unwrap_or("null"))?,
         value: decoder.bytes("value", value)?,
-        headers: decoder.headers(object.get("headers").unwrap_or("null"))?,
+        headers: decoder.headers(headers.unwrap_or("null"))?,
     })
 }
 
-/// Returns the field of a record that `name` matches, ignoring case and spaces around it.
-fn record_field(name: &str) -> Option<&'static str> {
-    FIELD_NAMES.into_iter().find(|known| name.trim().eq_ignore_ascii_case(known))
+/// Fails if `timestamp` seems not to be milliseconds, because retention could then delete the record at once.
+fn refuse_other_unit(timestamp: Option<Timestamp>) -> Result<(), LineError> {
+    let Some(ms) = timestamp.map(Timestamp::get) else { return Ok(()) };
+    let Some((unit, likely)) = time::likely_unit(ms) else { return Ok(()) };
+    Err(LineError(format!(
+        "the timestamp {ms} looks like {unit}; write {likely} or \"{}\", or pass --timestamps field to store it as it is",
+        time::format(likely)
+    )))
 }
 
-fn warn_of_dropped_fields(object: &Object<'_>, warnings: &mut Warnings) {
-    if warnings.has_dropped_fields() {
-        return;
-    }
-
-    let is_from_kcat = object.is_from_kcat();
-    let has_value = object.get("value").is_some();
-    let has_ts = object.get("ts").is_some_and(|json| json != "null");
-    let mut dropped = object.0.iter().map(|(name, _)| name.as_str()).filter(|&name| match name {
-        "payload" => has_value,
-        "timestamp" => has_ts,
-        _ if KCAT_NAMES.contains(&name) => !is_from_kcat,
-        _ => record_field(name).is_none(),
-    });
-
-    let quote = |name: &str| format!("\"{}\"", ui::preview(Some(name.as_bytes())));
-    let mut names = Vec::from_iter(dropped.by_ref().take(NAMES_MAX).map(quote));
-    if let more @ 1.. = dropped.count() {
-        names.push(format!("and {more} more"));
-    }
-    if !names.is_empty() {
-        warnings.raise(Warning::DroppedFields(names.join(", ")));
-    }
-}
-
-/// Names the likely cause of a syntax error.
-fn explain(line: &[u8], error: &serde_json::Error) -> LineError {
-    let line = line.trim_ascii();
-    let syntax: Vec<u8> = outside_strings(line).collect();
-    let cause = if is_utf16(line) {
-        "the input is UTF-16; convert it with: iconv -f UTF-16 -t UTF-8"
-    } else if line.starts_with(b"[") {
-        "the input is a JSON array, but each line must be one object; convert it with: jq -c '.[]'"
-    } else if syntax.contains(&b'\r') {
-        r"lines end with a carriage return (CR) alone; convert them with: tr '\r' '\n'"
-    } else if syntax.starts_with(b"#") || syntax.windows(2).any(|pair| matches!(pair, b"//" | b"/*" | b" #"))
-    {
-        "JSON does not allow comments; remove them"
-    } else if !line.starts_with(b"{") {
-        return LineError::mismatch("a JSON object", String::from_utf8_lossy(line));
-    } else if syntax.contains(&b'\'') {
-        "JSON strings require double quotes, not single quotes"
-    } else if syntax.windows(3).any(|word| matches!(word, b"NaN" | b"Inf")) {
-        "JSON does not allow NaN or Infinity; use null or a string"
-    } else if error.is_eof() {
-        "the object does not end on this line; if it is pretty-printed, convert it with: jq -c ."
-    } else {
-        return LineError(format!("invalid JSON: {}", describe(error)));
-    };
-    LineError(format!("invalid JSON: {cause}"))
+/// Returns the error for a line that is not a JSON object.
+fn not_an_object(line: &[u8], error: &serde_json::Error) -> LineError {
+    // serde_json would quote a string of any length.
+    let cause = if error.is_data() { "not an object".to_owned() } else { describe(error) };
+    LineError(format!(
+        "invalid JSON: {cause}: {}; write one object on each line, without comments. `jq -c .` converts \
+         pretty-printed objects and CR line ends, and `jq -c '.[]'` an array",
+        ui::preview(Some(line))
+    ))
 }
 
 fn describe(error: &serde_json::Error) -> String {
@@ -235,13 +239,12 @@ fn outside_strings(line: &[u8]) -> impl Iterator<Item = u8> {
 }
 
 /// A converter from JSON text to record bytes.
-struct Decoder<'w> {
+struct Decoder {
     /// Whether each character represents one byte.
     widened: bool,
-    warnings: RefCell<&'w mut Warnings>,
 }
 
-impl Decoder<'_> {
+impl Decoder {
     fn text(&self, text: String) -> Result<Vec<u8>, LineError> {
         if !self.widened {
             return Ok(text.into_bytes());
@@ -265,7 +268,9 @@ impl Decoder<'_> {
             if !["utf8", "base64", "hex"].contains(&encoding.as_str()) {
                 return self.text(json.to_owned()).map(Some);
             }
-            self.warnings.borrow_mut().raise(Warning::ExtraMembers);
+            return Err(LineError(format!(
+                "{field} has members other than \"enc\" and \"data\"; remove them, or write the object as a string"
+            )));
         }
         let decoded = match encoding.as_str() {
             "utf8" => return self.text(data).map(Some),

@@ -14,10 +14,18 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The most bytes of input quoted in an error.
 const QUOTE_MAX: usize = 200;
 
+/// The timestamp that a record gets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum RecordTime {
+    #[default]
+    Now,
+    Given(Option<Timestamp>),
+}
+
 /// A record that borrows from the input line or its decoded [`Fields`].
 #[derive(Debug)]
 pub(crate) struct Parsed<'l> {
-    pub(crate) timestamp: Option<Timestamp>,
+    pub(crate) time: RecordTime,
     pub(crate) key: Option<&'l [u8]>,
     pub(crate) value: Option<&'l [u8]>,
     pub(crate) headers: Vec<(&'l [u8], Option<&'l [u8]>)>,
@@ -39,17 +47,6 @@ impl LineError {
     }
 }
 
-/// Returns whether `line` starts with a UTF-16 byte order mark or with two ASCII characters in UTF-16.
-pub(super) fn is_utf16(line: &[u8]) -> bool {
-    matches!(
-        line,
-        [0xff, 0xfe, ..]
-            | [0xfe, 0xff, ..]
-            | [b' '..=b'~', 0, b' '..=b'~', 0, ..]
-            | [0, b' '..=b'~', 0, b' '..=b'~', ..]
-    )
-}
-
 /// Removes the bytes that are not part of the record. Returns `None` for a blank line that cannot be a record.
 pub(super) fn trim<'l>(
     mut line: &'l [u8],
@@ -57,23 +54,24 @@ pub(super) fn trim<'l>(
     args: &AppendArgs,
     warnings: &mut Warnings,
 ) -> Option<&'l [u8]> {
-    let (json, timed) = (args.format == Format::Json, args.timestamps == Timestamps::Field);
+    let (json, timed) = (args.format == Format::Json, args.timestamps == Some(Timestamps::Field));
     match line.strip_prefix(BYTE_ORDER_MARK) {
         Some(rest) if json || timed || args.strip_bom => line = rest,
         Some(_) => warnings.raise(Warning::ByteOrderMark),
+        None if first && matches!(line, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) => {
+            warnings.raise(Warning::ByteOrderMark);
+        }
         None => {}
     }
-    let needs_tab = timed || args.format == Format::KeyValue;
-    if (json || needs_tab) && line.trim_ascii().is_empty() && (json || !line.contains(&b'\t')) {
+    let lacks_key = || args.format == Format::KeyValue && !line.contains(&b'\t');
+    if line.trim_ascii().is_empty() && (json || timed || lacks_key()) {
         return None;
     }
     if json {
         return Some(line);
     }
     let content = line.strip_suffix(b"\r").unwrap_or(line);
-    if first && is_utf16(line) {
-        warnings.raise(Warning::Utf16);
-    } else if first && content.contains(&b'\r') {
+    if first && content.contains(&b'\r') {
         warnings.raise(Warning::BareCr);
     } else if content.len() < line.len() && !args.strip_cr {
         warnings.raise(Warning::Crlf);
@@ -85,29 +83,31 @@ pub(super) fn trim<'l>(
 pub(super) fn parse<'l>(
     line: &'l [u8],
     format: Format,
-    timestamps: Timestamps,
+    timestamps: Option<Timestamps>,
     fields: &'l mut Fields,
     warnings: &mut Warnings,
 ) -> Result<Parsed<'l>, LineError> {
     if format == Format::Json {
         *fields = json::decode(line, timestamps, warnings)?;
         return Ok(Parsed {
-            timestamp: fields.timestamp,
+            time: fields.time,
             key: fields.key.as_deref(),
             value: fields.value.as_deref(),
             headers: fields.headers.iter().map(|(name, value)| (name.as_slice(), value.as_deref())).collect(),
         });
     }
-    let (timestamp, line) = match timestamps {
-        Timestamps::Field => {
+    let (time, line) = match timestamps {
+        Some(Timestamps::Field) => {
             let (field, rest) =
                 at_tab(line).ok_or_else(|| LineError("missing tab after the timestamp".into()))?;
             if field.starts_with(b"\"") && rest.starts_with(b"\"") {
                 warnings.raise(Warning::Quotes);
             }
-            (timestamp(&String::from_utf8_lossy(field), warnings)?, rest)
+            let timestamp = timestamp(&String::from_utf8_lossy(field), warnings)?;
+            (RecordTime::Given(timestamp), rest)
         }
-        Timestamps::Now | Timestamps::None => (None, line),
+        Some(Timestamps::None) => (RecordTime::Given(None), line),
+        Some(Timestamps::Now) | None => (RecordTime::Now, line),
     };
     let (key, value) = match format {
         Format::KeyValue => {
@@ -117,7 +117,7 @@ pub(super) fn parse<'l>(
         }
         Format::Lines | Format::Json => (None, line),
     };
-    Ok(Parsed { timestamp, key, value: Some(value), headers: Vec::new() })
+    Ok(Parsed { time, key, value: Some(value), headers: Vec::new() })
 }
 
 fn at_tab(line: &[u8]) -> Option<(&[u8], &[u8])> {
@@ -180,7 +180,7 @@ mod tests {
         timestamps: Timestamps,
         fields: &'l mut Fields,
     ) -> Result<Parsed<'l>, LineError> {
-        super::parse(line, format, timestamps, fields, &mut Warnings::default())
+        super::parse(line, format, Some(timestamps), fields, &mut Warnings::default())
     }
 
     #[test]
@@ -196,7 +196,7 @@ mod tests {
     fn a_timestamp_is_the_first_field() {
         let mut fields = Fields::default();
         let parsed = parse(b"17\tk\t", Format::KeyValue, Timestamps::Field, &mut fields).expect("parsed");
-        assert_eq!(parsed.timestamp, Some(Timestamp::new(17)));
+        assert_eq!(parsed.time, RecordTime::Given(Some(Timestamp::new(17))));
         assert_eq!((parsed.key, parsed.value), (Some(&b"k"[..]), Some(&b""[..])));
         for line in [&b"x\tv"[..], b"-2\tv", b"v", b"\xff\tv"] {
             assert!(parse(line, Format::Lines, Timestamps::Field, &mut Fields::default()).is_err());
@@ -231,7 +231,7 @@ mod tests {
             br#"{"ts":5,"key":null,"value":{"enc":"base64","data":"/wA="},"headers":[["a","b"],["a",null]]}"#;
         let mut fields = Fields::default();
         let parsed = parse(line, Format::Json, Timestamps::Field, &mut fields).expect("parsed");
-        assert_eq!(parsed.timestamp, Some(Timestamp::new(5)));
+        assert_eq!(parsed.time, RecordTime::Given(Some(Timestamp::new(5))));
         assert_eq!((parsed.key, parsed.value), (None, Some(&b"\xff\0"[..])));
         assert_eq!(parsed.headers, [(&b"a"[..], Some(&b"b"[..])), (b"a", None)]);
         let line = br#"{"value":"","headers":{"x":{"enc":"hex","data":"0aF1"}}}"#;

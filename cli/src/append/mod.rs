@@ -18,9 +18,10 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use kseg_format::{Codec, Offset, Timestamp};
 use kseg_io_backends::BackendSpec;
+use kseg_io_backends::units::{parse_duration_in, parse_size};
 use kseg_log::{
-    BatchWriter, Clock, DirKind, Log, LogDirOptions, OpenOptions, SystemClock, TopicPartition, WriterOptions,
-    check_topic_name, parse_dir_name,
+    BatchWriter, Clock, ConfigSources, DirKind, Log, LogDirOptions, OpenOptions, SystemClock, TopicPartition,
+    WriterOptions, check_topic_name, parse_dir_name,
 };
 
 use crate::changes::Change;
@@ -32,16 +33,18 @@ use crate::read::log_end;
 use crate::signal::StopSignal;
 use crate::stderr::errln;
 use crate::target::Partition;
-use crate::ui;
+use crate::{time, ui};
 use commit::Commits;
 use input::{Input, Wait};
 use json::Fields;
-use line::LineError;
+use line::{LineError, RecordTime};
 use progress::Progress;
 use totals::Totals;
 use warnings::Warnings;
 
-/// Appends input lines to a partition as records, creating the partition if needed.
+/// Appends input lines to a partition as records.
+///
+/// A missing partition is created, unless it is beyond the partition count of its topic.
 ///
 /// DIR is the partition folder, named TOPIC-PARTITION. Its parent is the data directory, which is locked so
 /// that no broker or other kseg process can write to it. DIR can also be the folder of an existing lone log, with any name.
@@ -54,7 +57,7 @@ use warnings::Warnings;
 /// offsets is printed to standard error.
 ///
 /// In JSON input, blank lines are skipped. A key or value that is a number, boolean, array or object is stored as its
-/// JSON text. Write binary data as {"enc":"base64","data":"..."}. Other fields are dropped with a warning.
+/// JSON text. Write binary data as {"enc":"base64","data":"..."}. An unknown field is an error.
 ///
 /// Exit codes: 0 all lines were appended, 1 failure (records reported as appended are in the log), 2 usage
 /// error.
@@ -75,21 +78,21 @@ pub(crate) struct AppendArgs {
     /// Remove the carriage return from lines that end with CRLF
     #[arg(long)]
     strip_cr: bool,
-    /// Remove a UTF-8 byte order mark from the start of a line
+    /// Remove byte order marks, and convert UTF-16 that starts with one. Input with keys, timestamps or JSON needs no option
     #[arg(long)]
     strip_bom: bool,
     /// File to read instead of standard input
     #[arg(long, value_name = "FILE")]
     input: Option<PathBuf>,
     /// Target batch size before compression, including the header
-    #[arg(long, default_value_t = 16 * 1024, value_name = "BYTES")]
+    #[arg(long, default_value = "16KiB", value_name = "SIZE", value_parser = parse_size::<usize>)]
     batch_size: usize,
-    /// Maximum time to wait for more records before writing a batch
-    #[arg(long, default_value_t = 5, value_name = "MS", value_parser = clap::value_parser!(i64).range(0..))]
-    linger: i64,
-    /// Source of the record timestamps
-    #[arg(long, value_enum, ignore_case = true, default_value_t = Timestamps::Now)]
-    timestamps: Timestamps,
+    /// Maximum time to wait for more records before writing a batch, such as 5ms or 1s. A number alone is milliseconds
+    #[arg(long, default_value = "5ms", value_name = "DURATION", value_parser = parse_linger)]
+    linger: Duration,
+    /// Source of the record timestamps [default: the timestamp of a JSON line that has one, otherwise now]
+    #[arg(long, value_enum, ignore_case = true)]
+    timestamps: Option<Timestamps>,
     /// I/O backend: std, std+direct, std+dontcache, uring, uring+direct, uring+dontcache, mmap, memory, auto, default (a store's),
     /// optionally followed by settings, as in uring+direct,depth=16,zeroed=1m (depth, entries, inline,
     /// registered, chunk, tail, preallocate, zeroed, dsync, writebehind, dirty); memory discards all data on exit
@@ -103,8 +106,8 @@ pub(crate) struct AppendArgs {
     durable: bool,
     #[command(flatten)]
     sources: SourceArgs,
-    /// Refuse longer lines [default: 67108864 (64 MiB), or twice max.message.bytes if that is larger]
-    #[arg(long, value_name = "BYTES")]
+    /// Refuse longer lines [default: 64MiB, or twice max.message.bytes if that is larger]
+    #[arg(long, value_name = "SIZE", value_parser = parse_line_limit)]
     max_line_bytes: Option<NonZeroUsize>,
     /// Allow appending to an internal topic (a name that starts with __) in a broker's directory
     #[arg(long)]
@@ -114,12 +117,32 @@ pub(crate) struct AppendArgs {
     quiet: bool,
 }
 
+impl AppendArgs {
+    /// Returns whether the input is text in the encoding that its byte order mark names. Otherwise it is arbitrary bytes.
+    fn is_text(&self) -> bool {
+        self.strip_bom || self.format != Format::Lines || self.timestamps == Some(Timestamps::Field)
+    }
+}
+
+fn parse_linger(text: &str) -> Result<Duration, String> {
+    let linger = parse_duration_in(text, "ms").map_err(|error| error.to_string())?;
+    if !linger.subsec_nanos().is_multiple_of(1_000_000) {
+        return Err("the time must be whole milliseconds, such as 500ms or 1.5s".to_owned());
+    }
+    Ok(linger)
+}
+
+fn parse_line_limit(text: &str) -> Result<NonZeroUsize, String> {
+    let bytes = parse_size(text).map_err(|error| error.to_string())?;
+    NonZeroUsize::new(bytes).ok_or_else(|| "the limit must be above 0, such as 1MiB".to_owned())
+}
+
 const EXAMPLES: &str = "\
 Examples:
   kseg append data/words-0 < /usr/share/dict/words
   kseg append data/pairs-0 --format key-value --codec zstd --input pairs.tsv
-  kseg cat data/a-0 --json | kseg append data/b-0 --format json --timestamps field
-  journalctl -f | kseg append data/journal-0 --linger 1000 --durable";
+  kseg cat data/a-0 --json | kseg append data/b-0 --format json
+  journalctl -f | kseg append data/journal-0 --linger 1s --durable";
 
 /// The format of an input line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -165,7 +188,7 @@ fn run_on_lone_log(args: &AppendArgs) -> Result<bool> {
     let options = OpenOptions::new(log_dir_options(args)?.backend);
     let (input, stop) = open_input(args)?;
     let log = data_dir::open_lone_log(&args.dir, options, |change| change.report(Access::Write))?;
-    append_and_close(args, &ui::escape(Partition::at(&args.dir).name), input, &stop, log, None)
+    append_and_close(args, &Partition::at(&args.dir).name, input, &stop, log, None)
 }
 
 fn run_in_data_dir(args: &AppendArgs) -> Result<bool> {
@@ -187,7 +210,7 @@ fn run_in_data_dir(args: &AppendArgs) -> Result<bool> {
     let (input, stop) = open_input(args)?;
     let data = DataDir::open(&data_dir, Access::Create, options, &sources)?;
     data.report_opening();
-    let log = match open_log(&data, &partition) {
+    let log = match open_log(&data, &partition, &sources) {
         Ok(log) => log,
         Err(error) => {
             // Shut down cleanly to restore the clean shutdown marker.
@@ -198,7 +221,7 @@ fn run_in_data_dir(args: &AppendArgs) -> Result<bool> {
 }
 
 fn open_input(args: &AppendArgs) -> Result<(Input, StopSignal)> {
-    let input = Input::open(args.input.as_deref())?;
+    let input = Input::open(args.input.as_deref(), args.is_text())?;
     let stop = StopSignal::listen().map_err(|error| Error::io(&args.dir, "listen for signals", error))?;
     Ok((input, stop))
 }
@@ -246,9 +269,10 @@ fn append_and_close(
 }
 
 /// Opens or creates the partition's log with this command's configuration.
-fn open_log(data: &DataDir, partition: &TopicPartition) -> Result<Arc<Log>> {
+fn open_log(data: &DataDir, partition: &TopicPartition, sources: &ConfigSources) -> Result<Arc<Log>> {
     data.check_overrides(partition)?;
     guard::refuse_deleted_topic(data, partition)?;
+    guard::refuse_unknown_partition(data, partition, sources)?;
     guard::warn(data, partition)?;
 
     let (root, report) = (data.dir.path(), |change: Change| change.report(Access::Create));
@@ -325,7 +349,7 @@ fn append_all(
     let largest = usize::try_from(log.config().max_message_bytes).unwrap_or_default();
     let options = WriterOptions {
         batch_size: args.batch_size.min(largest),
-        linger_ms: args.linger,
+        linger_ms: time::to_millis(args.linger),
         codec: args.codec,
         level: args.level,
         ..WriterOptions::default()
@@ -340,8 +364,7 @@ fn append_all(
         if stop.received().is_some() {
             break Ok(());
         }
-        let linger = Duration::from_millis(args.linger.unsigned_abs());
-        let wait = if writer.waiting() > 0 { linger.min(SIGNAL_CHECK) } else { SIGNAL_CHECK };
+        let wait = if writer.waiting() > 0 { args.linger.min(SIGNAL_CHECK) } else { SIGNAL_CHECK };
         match input.next(limit, Some(wait)) {
             Ok(Wait::Line(line)) => {
                 totals.read(line.len());
@@ -362,10 +385,9 @@ fn append_all(
                     Ok(record) => record,
                     Err(wrong) => break Err(totals.malformed(&name, wrong)),
                 };
-                let timestamp = match args.timestamps {
-                    Timestamps::Now => Some(Timestamp::new(clock.now_ms())),
-                    Timestamps::None => None,
-                    Timestamps::Field => record.timestamp,
+                let timestamp = match record.time {
+                    RecordTime::Now => Some(Timestamp::new(clock.now_ms())),
+                    RecordTime::Given(timestamp) => timestamp,
                 };
                 let taken = writer.append(timestamp, record.key, record.value, &record.headers);
                 if let Err(error) = totals.taken(&name, taken, &writer).and_then(|()| commits.sync_batch()) {

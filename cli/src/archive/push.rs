@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use jiff::SignedDuration;
 use kseg_archive::{Archive, Error as ArchiveError, PushReport, Pusher};
 use kseg_format::checkpoint_files::HIGH_WATERMARKS;
 use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::units::parse_duration;
 use kseg_io_backends::{Backend, StdBackend};
 use kseg_log::{CLUSTER_METADATA_TOPIC, ConfigResolver, ConfigSources, OffsetCheckpoint};
 use kseg_store::archive_parts::Directory;
@@ -16,10 +16,11 @@ use kseg_store::archive_parts::Directory;
 use super::UrlArg;
 use crate::error::{Error, Result};
 use crate::json::Line;
+use crate::limit::parse_limit;
 use crate::signal::StopSignal;
 use crate::stderr::errln;
 use crate::target::Target;
-use crate::{time, ui};
+use crate::ui;
 
 const HELP: &str = "\
 DATA is only read, and its store or broker may be running. Of a running broker, only the records
@@ -57,10 +58,10 @@ pub(super) struct PushArgs {
     #[arg(long, value_name = "DURATION", default_value = "60s", requires = "follow", value_parser = parse_interval)]
     interval: Duration,
     /// Keep earlier states for this long, such as 30d or 0. The archive stores the value [default for a new archive: 7d]
-    #[arg(long, value_name = "DURATION", value_parser = time::parse_period)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     grace_period: Option<Duration>,
     /// Limit the bytes that only earlier states need, such as 50GiB. The archive stores the value [default: auto, the size of the largest state plus 32 MiB]
-    #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_history_limit)]
     history_limit: Option<HistoryLimit>,
     /// Discard the archived topics and records that the directory has deleted, trimmed or replaced. Offloaded records stay, and so do those of a file that is lost or damaged after the first segment
     #[arg(long)]
@@ -69,32 +70,27 @@ pub(super) struct PushArgs {
     #[arg(long)]
     repair: bool,
     /// Repeat a failed request for this long, once the server has replied
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = time::parse_period)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
     retry_for: Duration,
 }
 
-fn parse_interval(text: &str) -> Result<Duration, &'static str> {
-    let interval = text.parse::<SignedDuration>().ok().and_then(|interval| interval.try_into().ok());
-    interval
-        .filter(|interval| *interval >= Duration::from_millis(10))
-        .ok_or("expected at least 10ms, with a unit, such as 500ms, 10s or 5m")
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let interval = parse_duration(text).map_err(|error| error.to_string())?;
+    if interval < Duration::from_millis(10) {
+        return Err("the interval must be at least 10ms".to_owned());
+    }
+    Ok(interval)
 }
 
 /// A number of bytes, or `None` for the default.
 #[derive(Clone, Copy, Debug)]
 struct HistoryLimit(Option<u64>);
 
-fn parse_limit(text: &str) -> Result<HistoryLimit, &'static str> {
-    let units = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40), ("B", 0)];
-    let bytes = |(unit, shift): (&str, u32)| {
-        text.strip_suffix(unit)?.trim().parse::<u64>().ok()?.checked_mul(1 << shift)
-    };
-    match units.into_iter().find_map(bytes) {
-        None if text != "auto" => {
-            Err("expected auto, or a whole number and one of the units B, KiB, MiB, GiB and TiB")
-        }
-        bytes => Ok(HistoryLimit(bytes)),
+fn parse_history_limit(text: &str) -> Result<HistoryLimit, String> {
+    if text == "auto" {
+        return Ok(HistoryLimit(None));
     }
+    parse_limit(text).map(|bytes| HistoryLimit(Some(bytes)))
 }
 
 pub(super) fn run(args: &PushArgs, json: bool) -> Result<bool> {
@@ -133,7 +129,7 @@ impl Uploads {
     fn push(&mut self) -> Result<PushReport, ArchiveError> {
         let report = self.pusher.push_intact(super::advance(&ui::progress_bytes("uploading", 0)))?;
         for warning in report.warnings.iter().filter(|warning| !self.warned.contains(&subject(warning))) {
-            errln!("kseg: warning: {}", ui::escape(warning));
+            errln!("kseg: warning: {warning}");
         }
         self.warned = report.warnings.iter().map(|warning| subject(warning)).collect();
         Ok(report)
@@ -207,7 +203,7 @@ impl Uploads {
                 "uploaded {} ({}) to {}; removed {}\n",
                 ui::count(segments, "segment"),
                 ui::size(report.uploaded_bytes),
-                ui::escape(self.archive.url()),
+                self.archive.url(),
                 ui::count(removed, "old object"),
             )
             .into_bytes();
@@ -233,7 +229,7 @@ impl Uploads {
             errln!(
                 "kseg: warning: the records above the checkpointed high watermark were left out of {}{}; a running \
                  broker writes that checkpoint every five seconds, so push again or use --follow",
-                ui::escape(first.to_string()),
+                first,
                 others.unwrap_or_default()
             );
         }

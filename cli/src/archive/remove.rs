@@ -77,7 +77,7 @@ pub(super) fn remove(args: &RemoveArgs, json: bool) -> Result<bool> {
         topics.iter().try_for_each(|topic| archive.remove_topic(&topic.id, args.force))?;
     }
     if !contents.grace_period.is_zero() {
-        let grace = time::format_age(contents.grace_period.as_millis().try_into().unwrap_or(i64::MAX));
+        let grace = time::format_age(time::to_millis(contents.grace_period));
         errln!(
             "kseg: the history keeps the records for up to {grace}; `kseg archive expire --topic` erases them"
         );

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kseg_archive::Restore;
+use kseg_io_backends::units::parse_duration;
 
 use super::UrlArg;
 use crate::error::{Error, Result, describe_holder};
@@ -52,7 +53,7 @@ pub(super) struct RestoreArgs {
     #[arg(long)]
     partial: bool,
     /// Repeat a failed request for this long
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = time::parse_period)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
     retry_for: Duration,
 }
 

@@ -14,7 +14,6 @@ use kseg_log::{DirKind, parse_dir_name};
 use super::source::Event;
 use crate::error::{Error, Result};
 use crate::stderr::errln;
-use crate::ui;
 
 /// The time between two checks for a new manifest with `--follow`.
 const POLL: Duration = Duration::from_secs(1);
@@ -37,7 +36,7 @@ impl Archived {
             ));
         };
         let cursor = Cursor::open(&crate::archive::open(archive)?, id)?;
-        cursor.warning().inspect(|warning| errln!("kseg: warning: {}", ui::escape(warning)));
+        cursor.warning().inspect(|warning| errln!("kseg: warning: {warning}"));
         Ok(Archived { cursor, polled: follow.then(Instant::now) })
     }
 

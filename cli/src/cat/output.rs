@@ -9,6 +9,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 use super::CatArgs;
+use super::lossy::Lossy;
 use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::memory;
@@ -23,6 +24,8 @@ pub(super) struct Output<'a> {
     lines: Vec<u8>,
     terminal: bool,
     progress: ProgressBar,
+    /// The kinds of lossy output that have been reported.
+    reported: Vec<Lossy>,
     /// The number of records that `--count` still allows.
     pub(super) left: u64,
 }
@@ -39,6 +42,7 @@ impl<'a> Output<'a> {
             lines: Vec::with_capacity(BUFFER_SIZE),
             terminal,
             progress,
+            reported: Vec::new(),
             left: args.count.unwrap_or(u64::MAX),
         }
     }
@@ -68,9 +72,25 @@ impl<'a> Output<'a> {
                 .maybe("batch", batch.base_offset().map(Offset::get))
                 .end();
         } else {
+            self.warn_if_lossy(partition, record)?;
             self.text(partition, record)?;
         }
         if self.lines.len() >= BUFFER_SIZE { self.flush() } else { Ok(()) }
+    }
+
+    /// Warns about the first record of each kind that text cannot represent.
+    fn warn_if_lossy(&mut self, partition: Option<&Partition>, record: &Record<'_>) -> Result<()> {
+        for lossy in Lossy::find(record, self.args, self.terminal) {
+            if !self.reported.contains(&lossy) {
+                self.reported.push(lossy);
+                let path = ui::path(partition.map_or(&self.args.path, |partition| &partition.path));
+                let offset = record.offset();
+                self.message(&format!(
+                    "warning: {path}: at offset {offset}: {lossy}; use --json for exact records"
+                ))?;
+            }
+        }
+        Ok(())
     }
 
     fn text(&mut self, partition: Option<&Partition>, record: &Record<'_>) -> Result<()> {
@@ -127,7 +147,7 @@ impl<'a> Output<'a> {
     /// Prints a message to standard error after the buffered records.
     pub(super) fn message(&mut self, text: &str) -> Result<()> {
         self.flush()?;
-        self.progress.suspend(|| errln!("kseg: {}", ui::escape(text)));
+        self.progress.suspend(|| errln!("kseg: {text}"));
         Ok(())
     }
 }

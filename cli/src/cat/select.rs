@@ -8,7 +8,7 @@ use kseg_log::ReadWarning;
 
 use super::source::{BatchStream, Event, Input};
 use super::transactions::{Lookahead, Outcome, Transaction, open_before};
-use super::{CatArgs, Isolation, StartPosition};
+use super::{CatArgs, Isolation, StartPosition, UNCOMMITTED_HINT};
 use crate::error::Result;
 use crate::read::offloaded;
 
@@ -34,6 +34,8 @@ pub(super) struct Selection<'a> {
     lookahead: Lookahead,
     /// The transactions that must end before reading continues, newest first.
     waiting: Vec<Transaction>,
+    /// Whether the records of an open transaction are selected, as they are in the first search for the last N.
+    includes_open: bool,
     scratch: Vec<u8>,
 }
 
@@ -41,7 +43,16 @@ impl<'a> Selection<'a> {
     fn new(args: &'a CatArgs, input: &'a Input) -> Result<Self> {
         let (source, lookahead) = (BatchStream::open(input)?, Lookahead::new(input));
         let end = Offset::new(args.end_offset.unwrap_or(i64::MAX));
-        Ok(Self { args, input, source, end, lookahead, waiting: Vec::new(), scratch: Vec::new() })
+        Ok(Self {
+            args,
+            input,
+            source,
+            end,
+            lookahead,
+            waiting: Vec::new(),
+            includes_open: false,
+            scratch: Vec::new(),
+        })
     }
 
     /// Opens `input` at the start position. With `clamp`, an offset outside the log selects its nearest end.
@@ -59,7 +70,10 @@ impl<'a> Selection<'a> {
                 source.seek(offset.min(source.range()?.end).max(earliest))?
             }
             (None, StartPosition::At(offset)) => source.seek(offset)?,
-            (None, StartPosition::Latest) => source.seek(stable_end(args, input, source.range()?.end)?)?,
+            (None, StartPosition::Latest) if args.isolation == Isolation::ReadCommitted => {
+                source.seek(stable_end(input, source.range()?.end)?)?
+            }
+            (None, StartPosition::Latest) => source.seek(source.range()?.end)?,
             (None, StartPosition::Last(count)) => {
                 if let Some(offset) = Self::new(args, input)?.start_of_last(count)? {
                     source.seek(offset)?;
@@ -101,11 +115,13 @@ impl<'a> Selection<'a> {
             self.lookahead.evict(&found.batch);
             return Ok(read);
         }
-        if self.args.isolation == Isolation::ReadCommitted
+        if self.args.isolation != Isolation::ReadUncommitted
             && let Some(transaction) = Transaction::of(&found)
         {
-            match self.lookahead.outcome(transaction.producer, transaction.offset)? {
+            let outcome = self.lookahead.outcome(transaction.producer, transaction.offset);
+            match outcome.map_err(|error| error.or_remedy(UNCOMMITTED_HINT))? {
                 Outcome::Committed => {}
+                Outcome::Open if self.includes_open => {}
                 Outcome::Aborted => return Ok(read),
                 outcome @ (Outcome::Open | Outcome::Stale) => {
                     // Read the batch again later, because it may be truncated in the meantime.
@@ -151,16 +167,43 @@ impl<'a> Selection<'a> {
     }
 
     /// Returns the offset at which the last `count` selected records start, or `None` if there are fewer.
-    ///
-    /// Compaction, markers and filters make offsets sparse, so this counts records in growing windows from the end.
-    fn start_of_last(mut self, mut count: u64) -> Result<Option<Offset>> {
+    fn start_of_last(mut self, count: u64) -> Result<Option<Offset>> {
         let range = self.source.range()?;
         let mut end = range.end.min(self.end);
         if let Some(time) = self.args.end_time {
             self.source.seek_to_timestamp(time)?;
             end = end.min(self.count(self.source.position()..end, u64::MAX)?.1);
         }
-        end = stable_end(self.args, self.input, end)?;
+
+        // Finding the last stable offset can read the whole log, so the default level does it only for a transaction in view.
+        if self.args.isolation != Isolation::ReadCommitted {
+            self.includes_open = true;
+            let start = self.count_back(range.start..end, count)?;
+            self.includes_open = false;
+            if self.args.isolation == Isolation::ReadUncommitted
+                || !self.is_blocked_in(start.unwrap_or(range.start)..end)?
+            {
+                return Ok(start);
+            }
+        }
+
+        let end = stable_end(self.input, end)?;
+        self.count_back(range.start..end, count)
+    }
+
+    /// Returns whether a record in `window` belongs to an open transaction.
+    fn is_blocked_in(&mut self, window: Range<Offset>) -> Result<bool> {
+        if !window.is_empty() {
+            self.count(window, u64::MAX)?;
+        }
+        Ok(!self.waiting.is_empty())
+    }
+
+    /// Returns the offset at which the last `count` selected records of `range` start, or `None` if there are fewer.
+    ///
+    /// Compaction, markers and filters make offsets sparse, so this counts records in growing windows from the end.
+    fn count_back(&mut self, range: Range<Offset>, mut count: u64) -> Result<Option<Offset>> {
+        let mut end = range.end;
         let mut width = i64::try_from(count).unwrap_or(i64::MAX);
         while end > range.start {
             let start = Offset::new(end.get().saturating_sub(width)).max(range.start);
@@ -194,14 +237,12 @@ impl<'a> Selection<'a> {
     }
 }
 
-/// Limits `end` to the last stable offset if the isolation level requires it.
-fn stable_end(args: &CatArgs, input: &Input, end: Offset) -> Result<Offset> {
-    if args.isolation == Isolation::ReadCommitted {
-        let mut lookahead = Lookahead::new(input);
-        for transaction in open_before(input, end)?.into_iter().rev() {
-            if matches!(lookahead.outcome(transaction.producer, end)?, Outcome::Open | Outcome::Stale) {
-                return Ok(transaction.offset);
-            }
+/// Limits `end` to the last stable offset.
+fn stable_end(input: &Input, end: Offset) -> Result<Offset> {
+    let mut lookahead = Lookahead::new(input);
+    for transaction in open_before(input, end)?.into_iter().rev() {
+        if matches!(lookahead.outcome(transaction.producer, end)?, Outcome::Open | Outcome::Stale) {
+            return Ok(transaction.offset);
         }
     }
     Ok(end)

@@ -1,4 +1,4 @@
-//! Transaction outcomes for `--isolation read_committed`.
+//! Transaction outcomes for `cat`.
 //!
 //! A second reader runs ahead to each marker, so no records are buffered. Transaction indexes are not used: they cannot
 //! distinguish committed from open transactions, and a live writer updates them after the log.

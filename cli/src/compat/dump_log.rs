@@ -11,7 +11,6 @@ use super::abort::Abort;
 use super::options::{self, Options, Parsed};
 use super::terminal::{Escaped, IS_TERMINAL, message};
 use super::{indexes, java, producers, records};
-use crate::stderr::write_stderr;
 
 /// Runs the tool. As in Kafka, mismatches exit with 0 and errors exit with 1.
 pub(super) fn run(args: &[OsString]) -> ExitCode {
@@ -19,7 +18,7 @@ pub(super) fn run(args: &[OsString]) -> ExitCode {
         Ok(Parsed::Run(options)) => options,
         Ok(Parsed::Version(release)) => return print_version(release.name()),
         Ok(Parsed::Usage { why }) => {
-            write_stderr(format_args!("{why}\n{}", options::usage()));
+            message(format!("{why}\n{}", options::usage()));
             return ExitCode::FAILURE;
         }
         Err(abort) => {

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::sync::LazyLock;
 
-use crate::stderr::write_stderr;
+use crate::stderr::write_unescaped;
 use crate::ui;
 
 /// Whether standard output is a terminal.
@@ -25,7 +25,7 @@ impl<W: Write> Write for Escaped<W> {
 
 /// Writes to standard error, with escapes if that is a terminal.
 pub(super) fn message(text: String) {
-    write_stderr(if io::stderr().is_terminal() { escape_lines(text.as_bytes()) } else { text });
+    write_unescaped(&if io::stderr().is_terminal() { escape_lines(text.as_bytes()) } else { text });
 }
 
 fn escape_lines(bytes: &[u8]) -> String {

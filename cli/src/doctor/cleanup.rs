@@ -92,7 +92,7 @@ impl Cleanup<'_> {
                 "segments are deleted in order, so {} cannot expire before then",
                 ui::size(held)
             ))
-            .command("find the record", format!("kseg find {path} --time {largest}"))
+            .command("find the record", format!("kseg find {path} --time {largest}ms"))
             .command("reject such records", survey.alter(folder, "message.timestamp.after.max.ms=3600000"));
         // An offset limit ignores timestamps, so offer it only if the segment would have expired without this one.
         let retention = value("retention.ms").and_then(|ms| ms.parse().ok());

@@ -86,7 +86,11 @@ pub(super) fn disk(survey: &Survey<'_>, threshold: u64, report: &mut Report) {
     match candidate {
         Some(folder) => finding.command(
             "lower the topic's retention, or preview the offline deletion of its older half",
-            survey.with_sources(format!("kseg trim {} --max-size {}", quote(folder.path()), folder.size / 2)),
+            survey.with_sources(format!(
+                "kseg trim {} --max-size {}B",
+                quote(folder.path()),
+                folder.size / 2
+            )),
         ),
         None => finding.action(
             "add space, or lower retention.ms or retention.bytes; `kseg trim` deletes old segments offline",

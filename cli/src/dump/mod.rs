@@ -172,7 +172,7 @@ fn succeeded(result: Result<()>, report: &mut Report) -> Result<bool> {
         Err(error @ (Error::OutputClosed | Error::Output(_))) => Err(error),
         Err(error) => {
             report.send()?;
-            errln!("kseg: {}", ui::escape(error.to_string()));
+            errln!("kseg: {error}");
             Ok(false)
         }
     }

@@ -313,7 +313,7 @@ impl Report {
     /// Reports and counts records that were not printed.
     pub(super) fn omission(&mut self, cause: &Error) -> Result<()> {
         self.send()?;
-        errln!("kseg: {}", ui::escape(cause.to_string()));
+        errln!("kseg: {cause}");
         self.problems += 1;
         Ok(())
     }

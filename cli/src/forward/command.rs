@@ -69,7 +69,7 @@ pub(crate) fn run(args: &ForwardArgs) -> Result<bool> {
         let since = status.error.as_ref().map(|_| stalled.get_or_insert((status.sent, Instant::now())).1);
         if signal.received().is_some() {
             break Ok(follow);
-        } else if !follow && since.is_some_and(|since| since.elapsed().as_secs() >= args.timeout) {
+        } else if !follow && since.is_some_and(|since| since.elapsed() >= args.timeout) {
             break result.map(|()| false);
         }
     };

@@ -24,7 +24,7 @@ pub(super) struct ResetArgs {
     #[arg(long, group = "goal", value_name = "OFFSET", value_parser = parse_goal, allow_negative_numbers = true)]
     reset_to: Option<Goal>,
     /// Move a store's consumer to the first record at or after this time, or else to the end
-    #[arg(long, group = "goal", value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, group = "goal", value_name = "TIME", value_parser = time::parse_arg)]
     reset_to_time: Option<Timestamp>,
     /// Reset only this partition
     #[arg(long, requires = "goal", value_name = "N")]
@@ -58,12 +58,6 @@ fn parse_goal(text: &str) -> Result<Goal, &'static str> {
     }
 }
 
-/// Refuses a number that seems to be in another unit, because the consumer would repeat or skip everything.
-fn parse_time(text: &str) -> Result<Timestamp, String> {
-    let parsed = time::parse_checked(text)?;
-    parsed.doubt.map_or(Ok(parsed.time), Err)
-}
-
 /// The new positions of one consumer in one topic.
 struct Plan<'a> {
     dir: &'a Path,
@@ -92,7 +86,7 @@ pub(super) fn run(args: &GroupsArgs, goal: Goal) -> Result<()> {
             .open_without_maintenance(plan.dir)
             .map_err(Error::Store)?;
         for warning in &store.recovery().warnings {
-            errln!("kseg: warning: {}", ui::escape(warning));
+            errln!("kseg: warning: {warning}");
         }
         let applied = plan.apply(&store);
         data_dir::ended(applied, store.close().map_err(Error::Store))?;

@@ -4,6 +4,8 @@ use std::io::Write as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use kseg_log::{Clock, SystemClock};
+
 use crate::fixture::{Fixture, assert_has};
 use crate::run::{good, kseg_in, writing};
 use crate::sample::some;
@@ -99,15 +101,22 @@ fn json_is_accepted_as_people_and_kcat_write_it() {
 fn json_errors_name_the_line_and_cause() {
     let f = Fixture::new();
     for (input, cause) in [
-        (&b"[{\"value\":1}]"[..], "JSON array"),
-        (b"[\n", "JSON array"),
-        (b"# note", "comments"),
-        (b"{\"value\":NaN}", "NaN or Infinity"),
-        (b"{\"value\":1} // note", "comments"),
-        (b"{\"value\":1}\r{\"value\":2}\r", "carriage return"),
-        (b"{\n\"value\":1}", "pretty-printed"),
+        (&b"[{\"value\":1}]"[..], "not an object: [{\"value\":1}]; write one object on each line"),
+        (b"# note", "expected value at column 1: # note;"),
+        (b"{\"value\":NaN}", "expected value at column 10"),
+        (b"{\"value\":1}\r{\"value\":2}\r", r#"trailing characters at column 13: {"value":1}\r{"#),
+        (b"{\n\"value\":1}", "EOF while parsing an object"),
         (b"{\"value\":\"http://a\",}", "trailing comma"),
-        (b"\xff\xfe{\0", "UTF-16"),
+        (br#"{"value":"12","currency":"EUR"}"#, r#"unknown field "currency""#),
+        (br#"{"value":1,"offset":2}"#, r#"unknown field "offset""#),
+        (br#"{"topic":"t","offset":0,"payload":1,"\u001b":1}"#, r#"unknown field "\x1b""#),
+        (br#"{"type":"record","v":1,"offset":0,"value":1,"note":1}"#, r#"unknown field "note""#),
+        (br#"{"value":null,"payload":2}"#, "value or payload is given twice"),
+        (br#"{"key":1,"Key":2,"value":3}"#, "key is given twice"),
+        (br#"{"value":1,"ts":1,"timestamp":2}"#, "ts or timestamp is given twice"),
+        (br#"{"value":{"enc":"hex","data":"61","n":1}}"#, "value has members other than"),
+        (br#"{"value":1,"ts":"yesterday"}"#, "expected a timestamp"),
+        (br#"{"value":1,"ts":1700000000}"#, "looks like seconds; write 1700000000000"),
         (b"{\"value\":\"\xe9\"}", "invalid UTF-8 at column 11"),
         (b"{\"payload\":null,\"payload_error\":\"\"}", "kcat could not decode"),
         (b"{\"payload\":null,\"headers\":[\"a\"]}", "expected headers"),
@@ -129,19 +138,9 @@ fn suspicious_input_is_reported_once() {
         ("", "a\rb\n", "a\rb\n", "does not end a line"),
         ("", "\u{feff}a\n", "\u{feff}a\n", "--strip-bom"),
         ("--strip-cr --strip-bom --format key-value", "\u{feff}k\ta\r\n\r\n", "a\n", ""),
+        ("--timestamps field --format key-value", "5\tk\ta\n\t\t\n", "a\n", ""),
         ("--timestamps field", "1700000000\ta\n", "a\n", "another unit"),
         ("--format json --timestamps field", "{\"value\":1}\n", "1\n", "without a timestamp"),
-        ("--format json", "{\"Key\":1,\"value\":1}\n", "1\n", "a field is ignored"),
-        ("--format json", "{\"value\":{\"enc\":\"hex\",\"data\":\"61\",\"n\":1}}\n", "a\n", "other members"),
-        (
-            "--format json",
-            "{\"sensor\":\"b\",\"unit\":\"C\",\"value\":21.5}\n",
-            "21.5\n",
-            r#"at line 1: fields are dropped: "sensor", "unit"; pass --format lines"#,
-        ),
-        ("--format json", "{\"topic\":1,\"\\u001b\":1,\"payload\":1}\n", "1\n", r#": "topic", "\x1b";"#),
-        ("--format json", "{\"value\":1,\"payload\":2}\n", "1\n", r#"dropped: "payload";"#),
-        ("--format json", "{\"value\":1,\"ts\":2}\n", "1\n", "pass --timestamps field"),
         ("--timestamps field", "\"5\"\t\"a\"\n", "\"a\"\n", "quotes around keys and values are stored"),
         ("--timestamps field", "1.72809E+12\ta\n", "a\n", "if a spreadsheet rounded it"),
         ("--timestamps field", "1.728093601e9\ta\n", "a\n", "another unit"),
@@ -165,6 +164,106 @@ fn records_printed_by_the_tool_load_without_a_warning() {
         assert_eq!(f.run("append e/t-0 -q --format json", line, 0).err, "", "{command}");
     }
     assert_eq!(f.ok("cat e/t-0").out, "a\n".repeat(4));
+}
+
+#[test]
+fn json_keeps_its_timestamp_unless_an_option_replaces_it() {
+    let f = Fixture::new();
+    let lines = r#"{"value":"a","ts":1700000000000}
+        {"Value":"b","Timestamp":"2023-11-14T22:13:21Z"}
+        {"topic":"t","offset":0,"ts":1700000000,"payload":"c"}
+        {"value":"d","ts":null}
+        {"value":"e"}"#;
+    let times = |partition: &str, options: &str| {
+        f.run(&format!("append {partition} --format json {options}"), lines, 0);
+        Vec::from_iter(
+            f.ok(&format!("cat {partition} --json")).json().iter().map(|record| record["ts"].as_i64()),
+        )
+    };
+    let start = Some(SystemClock.now_ms());
+
+    let kept = times("d/kept-0", "");
+    assert_eq!(kept[..4], [Some(1_700_000_000_000), Some(1_700_000_001_000), Some(1_700_000_000), None]);
+    assert!(kept[4] >= start);
+    assert!(times("d/now-0", "--timestamps now").iter().all(|time| *time >= start));
+    assert_eq!(times("d/none-0", "--timestamps none"), [None; 5]);
+}
+
+#[test]
+fn a_byte_order_mark_selects_the_encoding_of_text() {
+    for (options, line, stored) in [
+        ("--format json", r#"{"key":"k","value":"é上"}"#, "k\té上\n"),
+        ("--format key-value", "k\té上", "k\té上\n"),
+        ("--timestamps field", "5\té上", "\té上\n"),
+        ("--strip-bom", "é上", "\té上\n"),
+    ] {
+        let f = Fixture::new();
+        let text = format!("\u{feff}{line}\r\n{line}\r\n");
+        let big_endian = Vec::from_iter(text.encode_utf16().flat_map(u16::to_be_bytes));
+        let little_endian = Vec::from_iter(big_endian.chunks(2).flat_map(|unit| [unit[1], unit[0]]));
+
+        for bytes in [text.into_bytes(), big_endian, little_endian] {
+            std::fs::write(f.path("input"), bytes).expect("write");
+            assert_eq!(f.ok(&format!("append d/t-0 -q --input input --strip-cr {options}")).err, "");
+        }
+        assert_eq!(f.ok("cat d/t-0 --key").out, stored.repeat(6), "{options}");
+    }
+}
+
+#[test]
+fn plain_lines_keep_bytes_that_look_like_a_byte_order_mark() {
+    let (f, input) = (Fixture::new(), b"\xff\xfe\0\xd8\n");
+    let output = kseg_in(&f.path(""), &["append", "d/t-0"], input);
+    assert_has(&String::from_utf8_lossy(&output.stderr), "pass --strip-bom");
+    assert_eq!(good(&f.path(""), &["cat", "d/t-0"], b""), input);
+}
+
+#[test]
+fn a_partition_that_the_topic_lacks_is_refused() {
+    let f = Fixture::new();
+    f.ok("topics create d orders --partitions 4");
+    f.run("append d/orders-3", "a\n", 0);
+
+    let refused = f.run("append d/orders-4", "a\n", 1).err;
+    assert_has(
+        &refused,
+        "has 4 partitions, numbered from 0; to add this one, run `kseg topics alter d orders --partitions 5`",
+    );
+    assert!(!f.path("d/orders-4").exists());
+
+    f.ok("topics alter d orders --partitions 5");
+    f.run("append d/orders-4", "b\n", 0);
+    f.ok("backup d copy");
+    assert_eq!(f.ok("cat copy --topic orders").out, "orders-3\ta\norders-4\tb\n");
+}
+
+#[test]
+fn a_partition_that_the_cluster_lacks_is_refused() {
+    let f = Fixture::from_kafka();
+    let topics = f.ok("topics list d --json").json();
+    let name = topics.iter().filter_map(|topic| topic["topic"].as_str()).find(|name| !name.starts_with("__"));
+    let folder = format!("d/{}-99", name.expect("a topic"));
+
+    assert_has(
+        &f.run(&format!("append {folder} --metadata-dir meta"), "a\n", 1).err,
+        "kafka-topics.sh --alter",
+    );
+    assert!(!f.path(&folder).exists());
+}
+
+#[test]
+fn no_command_exceeds_the_stores_limit_on_partitions() {
+    let f = Fixture::new();
+    f.ok("topics create d t");
+    f.run("append d/folders-9999", "a\n", 0);
+
+    assert_has(&f.run("topics create d u --partitions 10001", "", 2).err, "10000");
+    assert_has(&f.run("topics alter d t --partitions 2000000000", "", 2).err, "10000");
+    assert_has(&f.run("append d/folders-10000", "a\n", 1).err, "at most 10000 partitions");
+
+    let counts =
+        Vec::from_iter(f.ok("topics list d --json").json().iter().map(|topic| topic["partitions"].clone()));
+    assert_eq!(counts, [10_000, 1]);
 }
 
 #[test]

@@ -184,14 +184,16 @@ fn usage_errors_change_nothing() {
     for (args, message) in [
         ("archive ls bucket/a", "expected s3://BUCKET/PREFIX or file:///"),
         ("archive push d URL --interval 5s", "--follow"),
-        ("archive push d URL --follow --interval 5", "with a unit"),
+        ("archive push d URL --follow --interval 5", "the unit is missing"),
         ("archive push URL d", "kseg archive push DATA URL"),
         ("archive restore r URL", "kseg archive restore URL DIR"),
         ("archive restore URL r --until 1600000000", "looks like seconds"),
-        ("archive restore URL r --until 2024", "write a date"),
-        ("archive restore URL r --as-of 2024", "write a date"),
-        ("archive push d URL --grace-period 7", "one of the units"),
-        ("archive push d URL --history-limit 10", "one of the units"),
+        ("archive restore URL r --until 2024", "looks like a year"),
+        ("archive restore URL r --as-of 5000", "write a date"),
+        ("archive restore URL r --as-of 2024", "looks like a year"),
+        ("archive restore URL r --as-of 5000", "write a date"),
+        ("archive push d URL --grace-period 7", "the unit is missing"),
+        ("archive push d URL --history-limit 10", "needs a unit"),
         ("archive restore URL r --until 1969-01-01", "before 1970"),
         ("archive restore URL r --until 2020-01-01 --keep-offloaded", "cannot be used with"),
         ("ls URL", "kseg archive ls URL"),
@@ -355,7 +357,8 @@ fn cat_agrees_on_a_brokers_transactions_and_compacted_topics() {
     for row in f.ok(&format!("archive ls {} --json", url(&f))).json() {
         if row["type"] == "partition" && row["end"] != 0 {
             let partition = format!("{}-{}", row["topic"].as_str().unwrap(), row["partition"]);
-            hidden += assert_same_cat(&f, &partition, "");
+            hidden += assert_same_cat(&f, &partition, "--isolation read_uncommitted");
+            assert_same_cat(&f, &partition, "");
             hidden -= assert_same_cat(&f, &partition, "--isolation read_committed");
             assert_same_cat(&f, &partition, "--isolation read_committed -o -7");
         }

@@ -93,7 +93,8 @@ fn commands_agree_with_kafka_and_change_nothing() {
             line["partition"].as_str().and_then(|name| name.rsplit_once('-')).expect("name");
         assert_has(&checkpoint, &format!("\n{topic} {number} {}\n", line["end"]));
     }
-    assert_eq!(fields(&f.ok("stats d/txn-0 --json"), "total", "records"), json!([[f.count("txn-0")]]));
+    let stored = f.ok("cat d/txn-0 --json --isolation read_uncommitted").json().len();
+    assert_eq!(fields(&f.ok("stats d/txn-0 --json"), "total", "records"), json!([[stored]]));
     assert_eq!(fields(&f.ok("stats d -t codec.zstd --json"), "codec", "codec"), json!([["zstd"]]));
     let bytes: usize = before.values().filter_map(|(bytes, _)| bytes.as_ref()).map(Vec::len).sum();
     assert_eq!(fields(&f.ok("du d --json"), "total", "apparent"), json!([[bytes]]));

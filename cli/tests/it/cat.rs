@@ -180,6 +180,51 @@ fn read_committed_stops_at_the_last_stable_offset() {
 }
 
 #[test]
+fn the_default_skips_aborted_records_and_stops_at_open_ones() {
+    let f = Fixture::new();
+    write(&f, 0, "0t1 1t2 2 3a1 4t1 5t3");
+    write(&f, 6, "6c2 7c1 8a3 9 10t4 11 12t1 13c1 14");
+    check(
+        &f,
+        "d/t-0",
+        &[
+            ("", "1 2 4 9"),
+            ("-o 11", "11 12 14"),
+            ("-o -2", "12 14"),
+            ("-o -4", "1 2 4 9"),
+            ("--isolation read_uncommitted", "0 1 2 4 5 9 10 11 12 14"),
+        ],
+    );
+    for args in ["d/t-0", "d --json", "d/t-0 -o -4"] {
+        let message =
+            "stopped at the open transaction of producer 4 at offset 10; --isolation read_uncommitted";
+        assert_has(&f.ok(&format!("cat {args}")).err, message);
+    }
+}
+
+#[test]
+fn text_output_warns_once_about_what_it_cannot_represent() {
+    for (record, options, warning) in [
+        (r#"{"key":"k","value":null}"#, "", "a tombstone is printed as an empty value"),
+        (r#"{"value":"a\nb"}"#, "", "a newline splits the record into several lines"),
+        (r#"{"key":"a\nb","value":""}"#, "--key", "a newline splits the record into several lines"),
+        (r#"{"key":"a\tb","value":""}"#, "--key", "a tab splits the key into several fields"),
+        (r#"{"value":""}"#, "--key", "a null key is printed as an empty key"),
+        (r#"{"value":"","headers":{"h":"a,b"}}"#, "--headers", "a header is null or contains a separator"),
+    ] {
+        let f = Fixture::new();
+        let exact = r#"{"key":"","value":"a\tb","headers":{"h":"a=b"}}"#;
+        f.run("append d/t-0 --format json", &[exact, record, record].join("\n"), 0);
+
+        let expected =
+            format!("kseg: warning: d/t-0: at offset 1: {warning}; use --json for exact records\n");
+        assert_eq!(f.ok(&format!("cat d/t-0 {options}")).err, expected);
+        assert_eq!(f.ok("cat d/t-0 --json").err, "");
+        assert_eq!(f.ok("cat d/t-0").err.is_empty(), !options.is_empty(), "{record}");
+    }
+}
+
+#[test]
 fn a_lost_marker_does_not_commit_a_transaction() {
     let f = Fixture::new();
     write(&f, 0, "0 1t1");

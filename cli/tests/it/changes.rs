@@ -121,7 +121,7 @@ fn every_command_reports_repairs_and_missing_data() {
     check(|f| f.write("d/t-0/00000000000000000010.log.cleaned", "x"), 0, "10.log.cleaned: removed");
     check(|f| f.remove("d/t-0/partition.metadata"), 0, "restored the missing topic id");
     check(|f| fs::remove_dir_all(f.path("d/t-0")).expect("remove"), 1, "d/t-0: the folder is missing");
-    check(|f| f.write("d/t-0/\x1b[2J", ""), 0, "d/t-0/\\u{1b}[2J: unrecognized file, ignored");
+    check(|f| f.write("d/t-0/\x1b[2J", ""), 0, "d/t-0/\\x1b[2J: unrecognized file, ignored");
 }
 
 #[test]

@@ -47,4 +47,5 @@ mod tombstones;
 mod topics;
 mod trim;
 mod troubleshooting;
+mod units;
 mod verify;

@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use crate::fixture::{Fixture, assert_has};
-use crate::run::writing;
+use crate::run::{kseg_in, writing};
 
 #[test]
 fn dump_with_kafkas_options_points_to_compat() {
@@ -36,6 +36,30 @@ fn a_refused_lock_names_its_holder() {
 
     drop(input);
     holder.wait().expect("the holder ends");
+}
+
+#[test]
+fn every_message_escapes_control_characters() {
+    let f = Fixture::new();
+    f.ok("topics create d t");
+    for args in [
+        "topics create d u --config cleanup.policy=@",
+        "topics describe d @",
+        "append d/t-0 --backend std,@",
+        "append d/t-0 --input @",
+        "cat @",
+        "cat d --key-regex (@",
+        "cat d --@",
+        "trim d --max-size @",
+        "@",
+    ] {
+        let args = args.replace('@', "\x1b]0;a\x07\r\n\u{9b}\u{202e}");
+        let output = kseg_in(&f.path(""), &Vec::from_iter(args.split(' ')), b"");
+
+        let message = String::from_utf8(output.stderr).expect("text");
+        assert!(!message.contains(['\x1b', '\x07', '\r', '\u{9b}', '\u{202e}']), "{message:?}");
+        assert_has(&message, r"\x1b]0;a\x07\r\n\u{9b}\u{202e}");
+    }
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn unsafe_requests_are_refused() {
         ("d --max-size 0 --force", 1, "requires a topic"),
         ("d --max-size 0 --topic typo", 1, "no partition"),
         ("d --before-offset 20", 1, "one partition"),
-        ("d --older-than 7", 2, "such as 7d"),
+        ("d --older-than 7", 2, "the unit is missing"),
         ("d", 2, "required"),
     ] {
         let printed = fixture.run(&format!("trim {args} --write"), "", code);
@@ -60,7 +60,7 @@ fn a_number_in_another_unit_deletes_nothing_without_force() {
         let advice = format!("looks like {unit}; if so, write 2024-01-01T12:00:00.000Z");
         assert_has(&fixture.run(&format!("trim d --before {number} --write"), "", 2).err, &advice);
         assert_has(&fixture.ok(&format!("trim d --before {number}")).err, &advice);
-        assert_has(&fixture.ok(&format!("cat d/t-0 --end-time {number}")).err, &advice);
+        assert_has(&fixture.run(&format!("cat d/t-0 --end-time {number}"), "", 2).err, &advice);
     }
     assert_eq!(fixture.count("t-0"), 30);
     let forced = fixture.ok("trim d/t-0 --before 20240101120000 --force --write");
@@ -156,8 +156,10 @@ fn the_size_that_was_understood_is_printed() {
     let fixture = Fixture::new();
     fixture.fill("t-0", 30);
 
-    assert_has(&fixture.run("trim d --max-size 4x", "", 2).err, "such as 500MB or 10GiB");
-    for (size, bytes, shown) in [("4k", 4000, "3.91 KiB"), ("4KiB", 4096, "4.00 KiB")] {
+    assert_has(&fixture.run("trim d --max-size 4x", "", 2).err, "500MB or 1.5GiB");
+    for (size, bytes, shown) in
+        [("4kB", 4000, "3.91 KiB"), ("4k", 4096, "4.00 KiB"), ("4KiB", 4096, "4.00 KiB")]
+    {
         let text = fixture.ok(&format!("trim d --max-size {size}")).out;
         let lines = fixture.ok(&format!("trim d --max-size {size} --json")).json();
 

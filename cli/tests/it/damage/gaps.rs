@@ -62,8 +62,12 @@ fn run(f: &Fixture, args: &str) -> (bool, Printed) {
 #[track_caller]
 fn check(f: &Fixture, case: &str, partition: &str, expected: GapStatus) {
     for command in ["cat", "verify", "doctor", "repair"] {
-        let json = if command == "doctor" { "--json" } else { "" };
-        let (success, Printed { out, err }) = run(f, &format!("{command} d/{partition} {json}"));
+        let options = match command {
+            "cat" => "--isolation read_uncommitted",
+            "doctor" => "--json",
+            _ => "",
+        };
+        let (success, Printed { out, err }) = run(f, &format!("{command} d/{partition} {options}"));
         let (lost, unexplained) = match command {
             "cat" => (err.contains("are missing"), err.contains("no segment holds")),
             "verify" => (!success && (out.contains("K019") || out.contains("K005")), out.contains("K019")),
