@@ -27,6 +27,7 @@ use self::calls::{Calls, Handle, Urgency, Warming};
 pub(crate) use self::config::validate;
 use self::context::{Consumer, Native, Producer};
 use self::producer::Session;
+use self::reader::Scanned;
 use self::wire::Address;
 use self::wire::transactions::Brokers;
 use crate::client::{
@@ -183,12 +184,21 @@ impl Client for Kafka {
         each: Visitor<'_>,
     ) -> Result<(), Stop> {
         let consumer = self.reader(isolation)?;
-        reader::scan::<()>(&mut self.calls, &consumer, (topic, partition), offsets, &mut |message| {
-            let offset = message.offset().cast_unsigned();
-            each(Fetched { offset, key: message.key(), value: message.payload() });
-            ControlFlow::Continue(())
-        })?;
-        Ok(())
+        let end = offsets.end;
+        let scanned =
+            reader::scan::<()>(&mut self.calls, &consumer, (topic, partition), offsets, &mut |message| {
+                let offset = message.offset().cast_unsigned();
+                each(Fetched { offset, key: message.key(), value: message.payload() });
+                ControlFlow::Continue(())
+            })?;
+        let Scanned::Stuck(offset) = scanned else { return Ok(()) };
+
+        // A consumer gets no end of the partition if compaction has removed the batches before an open transaction.
+        let batches = self.fetch_batches(topic, partition, offset)?.unwrap_or_default();
+        match batches.first() {
+            Some(next) if next.offsets.start >= end => Ok(()),
+            _ => Err(reader::stuck(&consumer, topic, partition, offset)),
+        }
     }
 
     fn producer_id(&mut self, id: &str) -> Result<Answer<Option<i64>>, Stop> {

@@ -16,14 +16,11 @@ use kseg_log::config::{ConfigOrigin, NodeAssignment};
 use kseg_log::file_scan::image::DirSnapshot;
 use kseg_log::{ConfigResolver, ConfigSources, LogConfig, OffsetCheckpoint};
 use kseg_store::archive_parts::{Cut, Directory, POSITIONS_TOPIC, Source as _};
-use kseg_store::{ReadOnlyStore, Store};
+use kseg_store::{ReadOnlyStore, Store, TopicConfig};
 
 use super::changes::JournalChanges;
 use super::feed::{Files, has_no_segment};
 use crate::error::{Error, Result};
-
-/// The most partitions of one topic. A larger number comes from a misnamed folder.
-const PARTITIONS_MAX: u32 = 1_000_000;
 
 fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
@@ -170,10 +167,11 @@ impl Source for Local {
         let (entry, config) = (self.listing.topics[name].clone(), self.config(name).map_err(text)?);
         let in_cluster = self.node.as_ref().and_then(|node| node.partition_count(entry.id));
         let (partitions, mut warnings) = (in_cluster.unwrap_or(0).max(entry.partitions), Vec::new());
-        if partitions > PARTITIONS_MAX {
+        if partitions > TopicConfig::MAX_PARTITIONS {
             return Err(format!(
-                "{}: the topic {name} has an implausible {partitions} partitions",
-                self.path.display()
+                "{}: the topic {name} has {partitions} partitions, but the limit is {}; check the names of its folders",
+                self.path.display(),
+                TopicConfig::MAX_PARTITIONS
             ));
         }
         let is_clean = fs::exists(self.path.join(CleanShutdown::FILE_NAME)).unwrap_or(false);

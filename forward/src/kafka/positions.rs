@@ -12,6 +12,7 @@ use rdkafka::{Message, Offset, TopicPartitionList};
 
 use super::calls::{Calls, Handle, Urgency};
 use super::context::{Consumer, Native};
+use super::reader::Scanned;
 use super::{REQUEST, config, reader};
 use crate::client::Isolation;
 use crate::error::{ErrorKind, Stop};
@@ -164,7 +165,7 @@ fn search(
         offsets.start = offsets.start.max(first.cast_unsigned());
     }
 
-    reader::scan(calls, consumer, (&lane.topic, lane.index), offsets, &mut |message| {
+    let scanned = reader::scan(calls, consumer, (&lane.topic, lane.index), offsets, &mut |message| {
         let is_same = message.timestamp().to_millis().unwrap_or(-1) == timestamp
             && progress::checksum(timestamp, message.key(), message.payload()) == checksum;
         match earlier.checked_sub(u64::from(is_same)) {
@@ -172,7 +173,12 @@ fn search(
             Some(left) => earlier = left,
         }
         ControlFlow::Continue(())
-    })
+    })?;
+    match scanned {
+        Scanned::Found(offset) => Ok(Some(offset)),
+        Scanned::Complete => Ok(None),
+        Scanned::Stuck(offset) => Err(reader::stuck(consumer, &lane.topic, lane.index, offset)),
+    }
 }
 
 /// The record at a position.

@@ -26,6 +26,23 @@ enum End<T> {
     Complete,
     /// The broker has no further record.
     Exhausted,
+    /// No record has come for a long time.
+    Silent,
+}
+
+/// The result of [`scan`].
+pub(super) enum Scanned<T> {
+    Found(T),
+    Complete,
+    /// The consumer does not get past this offset.
+    Stuck(u64),
+}
+
+/// Returns the error for [`Scanned::Stuck`].
+pub(super) fn stuck(consumer: &Consumer, topic: &str, partition: u32, offset: u64) -> Stop {
+    Stop::Retry(
+        consumer.events().explain(format!("cannot read {topic}-{partition}: no reply at offset {offset}")),
+    )
 }
 
 impl Kafka {
@@ -87,7 +104,7 @@ pub(super) fn scan<T>(
     (topic, partition): (&str, u32),
     mut offsets: Range<u64>,
     each: Each<'_, T>,
-) -> Result<Option<T>, Stop> {
+) -> Result<Scanned<T>, Stop> {
     let mut end = pass(calls, consumer, (topic, partition), &mut offsets, each)?;
 
     // Either compaction has removed the last records, or a new leader does not show them yet.
@@ -99,7 +116,11 @@ pub(super) fn scan<T>(
         }
         end = pass(calls, consumer, (topic, partition), &mut offsets, each)?;
     }
-    Ok(if let End::Found(found) = end { Some(found) } else { None })
+    Ok(match end {
+        End::Found(found) => Scanned::Found(found),
+        End::Complete | End::Exhausted => Scanned::Complete,
+        End::Silent => Scanned::Stuck(offsets.start),
+    })
 }
 
 /// Reads until the end of `offsets` or of the partition, and moves their start past each record.
@@ -173,7 +194,9 @@ fn receive<T>(
             return Ok(Ok(End::Complete));
         }
     }
-    Ok(Err(KafkaError::MessageConsumption(Code::OperationTimedOut)))
+
+    offsets.start = offsets.start.max(position(consumer));
+    Ok(Ok(End::Silent))
 }
 
 /// Returns the offset after the last record or marker that the consumer has passed.

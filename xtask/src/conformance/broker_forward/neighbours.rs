@@ -4,6 +4,7 @@
 //! A seed fixes the actions, but not their timing. Several histories share a broker and its restarts.
 
 mod history;
+mod hole;
 mod markers;
 
 use std::fs;
@@ -31,6 +32,7 @@ const PROPERTIES: &str = "controller.quorum.election.timeout.ms=200\nauto.create
 pub(crate) fn run(seeds: Range<u64>) -> Outcome {
     let folder = temp_dir()?;
     let kseg = build(folder.path())?;
+    hole::check(&kseg, &folder.path().join("hole"))?;
     let started = Instant::now();
 
     let mut tally = Tally::default();

@@ -193,7 +193,9 @@ impl History {
 
     /// Returns the offset and the key of each record with a value.
     fn consume(&self, isolation: &str, java: &mut Oracle) -> Result<Vec<(u64, String)>, String> {
-        let records = request(java, json!({"op": "fetch", "topic": self.name, "isolation": isolation}))?;
+        // A consumer does not reach the last stable offset if compaction has removed the batches before it.
+        let fetch = json!({"op": "fetch", "topic": self.name, "isolation": isolation, "idleMs": 5000});
+        let records = request(java, fetch)?;
 
         let mut keys = Vec::new();
         for record in records.as_array().into_iter().flatten().filter(|record| !record["value"].is_null()) {
