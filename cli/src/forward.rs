@@ -70,7 +70,7 @@ pub(crate) struct ForwardArgs {
     /// Send without transactions. A failure can then repeat records
     #[arg(long)]
     at_least_once: bool,
-    /// Continue after records that are damaged, rejected or in an unfinished transaction. The exit code is still 1
+    /// Continue after records that are damaged, rejected, expired or in an unfinished transaction. The exit code is still 1
     #[arg(long)]
     skip_unsendable: bool,
     /// Also send records that the retention of the cluster's topic deletes at once

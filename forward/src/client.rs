@@ -70,9 +70,6 @@ pub(crate) trait Client {
         each: Visitor<'_>,
     ) -> Result<(), Stop>;
 
-    /// Returns the producer id that the coordinator has for the [`ProducerOptions::id`] `id`, if it has one.
-    fn producer_id(&mut self, id: &str) -> Result<Answer<Option<i64>>, Stop>;
-
     /// Returns the open transactions of each partition, as its leader knows them.
     fn open_transactions(&mut self, partitions: &[(String, u32)]) -> Result<Vec<Answer<Producers>>, Stop>;
 
@@ -104,6 +101,14 @@ pub(crate) trait Client {
 
     /// Aborts the transaction, if one is open. Fails if the producer cannot continue.
     fn abort(&mut self) -> Result<(), Stop>;
+
+    /// Returns the id of the producer, if it has transactions.
+    fn producer_id(&mut self) -> Result<Option<i64>, Stop>;
+
+    /// Ends a transaction without records in these partitions, whose marker also ends the producer's hanging one.
+    ///
+    /// No other transaction may be open. Without an answer, nothing has changed. After an error, the outcome is unknown.
+    fn write_markers(&mut self, topic: &str, partitions: &[u32], marker: Marker) -> Result<Answer<()>, Stop>;
 
     /// Commits the offsets of `group` for its positions, which are listed by the index of their lane.
     fn translate(&mut self, group: &str, lanes: &mut [Lane], positions: &[(usize, u64)]) -> Result<(), Stop>;
@@ -218,10 +223,15 @@ pub(crate) struct BatchHeader {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BatchKind {
     Records,
-    Commit,
-    Abort,
+    Marker(Marker),
     /// A marker of which compaction has left only the header.
     EmptyMarker,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Marker {
+    Commit,
+    Abort,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

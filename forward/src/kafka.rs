@@ -31,7 +31,7 @@ use self::reader::Scanned;
 use self::wire::Address;
 use self::wire::transactions::Brokers;
 use crate::client::{
-    Answer, BatchHeader, Client, Cluster, Config, Delivery, Described, Fetched, Isolation, NewTopic,
+    Answer, BatchHeader, Client, Cluster, Config, Delivery, Described, Fetched, Isolation, Marker, NewTopic,
     ProducerOptions, Producers, Query, Refusal, Visitor,
 };
 use crate::error::Stop;
@@ -201,10 +201,6 @@ impl Client for Kafka {
         }
     }
 
-    fn producer_id(&mut self, id: &str) -> Result<Answer<Option<i64>>, Stop> {
-        self.find_producer_id(id)
-    }
-
     fn open_transactions(&mut self, partitions: &[(String, u32)]) -> Result<Vec<Answer<Producers>>, Stop> {
         self.describe_producers(partitions)
     }
@@ -261,6 +257,15 @@ impl Client for Kafka {
     fn abort(&mut self) -> Result<(), Stop> {
         let timeout = self.short_timeout();
         self.session.as_mut().map_or(Ok(()), |session| session.abort(&mut self.calls, timeout))
+    }
+
+    fn producer_id(&mut self) -> Result<Option<i64>, Stop> {
+        let session = self.session.as_ref().expect("the producer has started");
+        Ok(session.identity(&mut self.calls)?.map(|identity| identity.producer_id))
+    }
+
+    fn write_markers(&mut self, topic: &str, partitions: &[u32], marker: Marker) -> Result<Answer<()>, Stop> {
+        self.end_empty_transaction(topic, partitions, marker)
     }
 
     fn translate(&mut self, group: &str, lanes: &mut [Lane], positions: &[(usize, u64)]) -> Result<(), Stop> {

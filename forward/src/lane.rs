@@ -188,11 +188,7 @@ impl Lane {
 
     /// Notes the offset in the cluster of the record at `offset`. Returns whether it follows all earlier records.
     pub(crate) fn arrive(&mut self, offset: u64, arrived: u64, has_transactions: bool) -> bool {
-        if self.pending.is_unsure {
-            // These records extend a hanging transaction.
-            self.pending.is_unsure = false;
-            self.pending.undo.get_or_insert_with(|| Undo::new(None, &self.committed));
-        } else if has_transactions && self.pending.undo.is_none() {
+        if has_transactions && self.pending.undo.is_none() {
             self.pending.undo = Some(Undo::new(Some(arrived), &self.committed));
         }
         if let Some(last) = self.pending.last.as_mut().filter(|last| last.offset == offset) {

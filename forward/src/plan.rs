@@ -24,6 +24,8 @@ const OPTIONAL: [&str; 8] = [
 /// The smallest `segment.bytes` that a broker accepts, and its default.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 const SEGMENT_BYTES_DEFAULT: u64 = 1 << 30;
+/// The default of `max.message.bytes`.
+const MESSAGE_BYTES_DEFAULT: u64 = (1 << 20) + 12;
 
 /// Returns the source's settings that apply to its copy. They leave nothing that can drop records to the cluster.
 fn copied(source: &Config, settings: &Settings) -> Config {
@@ -111,8 +113,9 @@ pub(crate) struct Retention {
     ms: Option<u64>,
     /// The age from which the source deletes a record itself.
     source_ms: Option<u64>,
-    /// The size from which a partition certainly loses its first segment.
+    /// The size from which a partition can lose its first segment, and that of the largest record.
     pub(crate) bytes: Option<u64>,
+    pub(crate) record_bytes: u64,
 }
 
 impl Retention {
@@ -142,8 +145,12 @@ impl Retention {
             bytes = None;
         }
 
-        let segment_bytes = limit(target, "segment.bytes").unwrap_or(SEGMENT_BYTES_DEFAULT);
+        // A segment rolls before the batch that would not fit.
+        let record_bytes = limit(target, "max.message.bytes").unwrap_or(MESSAGE_BYTES_DEFAULT);
+        let segment_bytes =
+            limit(target, "segment.bytes").unwrap_or(SEGMENT_BYTES_DEFAULT).saturating_sub(record_bytes);
         Retention {
+            record_bytes,
             ms: if has_append_time(target) { None } else { kept(target, "retention.ms") },
             source_ms: of_source("retention.ms"),
             bytes: bytes.map(|bytes| bytes.saturating_add(segment_bytes)),

@@ -203,7 +203,7 @@ impl ProgressLog {
                 let key = str::from_utf8(key.unwrap_or_default()).unwrap_or_default();
                 let own = key.split_once('/').filter(|(source, partition)| self.writes(source, partition));
                 if offset == self.read.end {
-                    is_hanging = own.is_some() || key == self.keys.owner_key || key == self.filler().0;
+                    is_hanging = own.is_some() || key == self.keys.owner_key || self.is_filler(key);
                 }
 
                 if let (true, Some((source, partition)), Some(entry)) =
@@ -235,9 +235,9 @@ impl ProgressLog {
         (key, format!("{offset} {}", Entry::Progress(progress)))
     }
 
-    /// Returns a record without meaning, which adds the topic to a transaction.
-    pub(crate) fn filler(&self) -> (String, String) {
-        (format!("{}{REPAIR}", self.keys.owner_key), String::new())
+    /// Returns whether a key is that of a record without meaning, which release 0.1.5 wrote to end a transaction.
+    fn is_filler(&self, key: &str) -> bool {
+        key.strip_suffix(REPAIR) == Some(&self.keys.owner_key)
     }
 
     fn counts(&self) -> (usize, usize) {
@@ -281,7 +281,7 @@ impl ProgressLog {
             table.set_owner(value.map(Owner::parse));
             return Some(());
         }
-        if key.strip_suffix(REPAIR) == Some(&self.keys.owner_key) {
+        if self.is_filler(key) {
             self.own_records += 1;
             return Some(());
         }

@@ -47,7 +47,6 @@ pub(crate) struct Watch {
     /// Whether the partition has not answered the latest check.
     pub(crate) is_silent: bool,
     pub(crate) finding: Option<Finding>,
-    pub(crate) waiver: Waiver,
     first_check: Option<Instant>,
     next_check: Option<Instant>,
     wait: Wait,
@@ -61,16 +60,6 @@ struct Wait {
     age: Duration,
     /// The age before which no further inspection is due.
     next_inspection: Duration,
-}
-
-/// The permission to send although a committed transaction hangs, so that the next commit ends both.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Waiver {
-    #[default]
-    None,
-    /// The progress must first record the risk.
-    Requested,
-    Granted,
 }
 
 /// The result of inspecting the open transactions of a partition.
@@ -87,14 +76,14 @@ pub(crate) enum Finding {
 }
 
 impl Finding {
-    pub(crate) fn new(own_id: Option<i64>, answer: Answer<Producers>) -> Finding {
+    pub(crate) fn new(own_id: i64, answer: Answer<Producers>) -> Finding {
         let Producers { log_start, mut open } = match answer {
             Ok(producers) => producers,
             Err(cause) => return Finding::Unknown(cause),
         };
 
         open.sort_by_key(|transaction| transaction.start);
-        match open.iter().find(|transaction| Some(transaction.producer_id) == own_id) {
+        match open.iter().find(|transaction| transaction.producer_id == own_id) {
             Some(own) => Finding::Own { start: own.start, log_start },
             None => Finding::Others(open),
         }
@@ -175,6 +164,11 @@ impl Watch {
         if is_blocked { self.stable } else { None }
     }
 
+    /// Returns whether the latest check has found an open transaction that is this source's, or has not been inspected.
+    pub(crate) fn may_be_own(&self) -> bool {
+        self.blocked_for(Duration::ZERO).is_some() && matches!(self.finding, None | Some(Finding::Own { .. }))
+    }
+
     /// Returns whether to ask whose transaction is open. The cluster gets the time `grace` to write a marker.
     pub(crate) fn is_inspection_due(&self, grace: Duration) -> bool {
         self.wait.age >= grace.max(self.wait.next_inspection)
@@ -196,12 +190,14 @@ impl Watch {
 pub(crate) fn describe_wait(name: &str, stable: u64, finding: Option<&Finding>) -> String {
     let wait = format!("{name}: waiting for an open transaction");
     match finding {
-        Some(Finding::Own { start, .. }) => format!(
-            "{wait} at offset {start}; it is this source's, and a run with transactions ends it when it has a record to send"
-        ),
+        Some(Finding::Own { start, .. }) => {
+            format!("{wait} at offset {start}; it is this source's, and the forwarder is ending it")
+        }
         Some(Finding::Others(open)) if !open.is_empty() => {
             let OpenTransaction { producer_id, start } = open[0];
-            format!("{wait} at offset {start}; the producer with the id {producer_id} must end it")
+            format!(
+                "{wait} at offset {start}; the producer with the id {producer_id} must end it, so start that one if it has stopped"
+            )
         }
         Some(Finding::Unknown(cause)) => {
             format!("{wait} at offset {stable}; cannot find out whether it is this source's: {cause}")

@@ -87,7 +87,7 @@ pub(crate) fn run(args: &ForwardArgs) -> Result<bool> {
         watch.note("warning: no consumer position was translated".to_owned());
     }
     if status.problems.iter().any(|problem| problem.can_skip) {
-        watch.note("--skip-unsendable continues after records that are damaged or rejected".to_owned());
+        watch.note("--skip-unsendable leaves such records out for good, and continues after them".to_owned());
     }
     match result {
         Err(error) if error.kind() == ErrorKind::Incomplete => Ok(false),

@@ -145,7 +145,7 @@ pub(super) fn producer(settings: &Settings, options: &ProducerOptions, is_idempo
     ];
 
     let mut config = with_defaults(settings, &defaults);
-    // Only the statistics report the delays of a quota.
+    // Only the statistics report the delays of a quota, and the producer's id.
     config.set("statistics.interval.ms", "2000");
     if options.has_transactions {
         config.set("transactional.id", transactional_id(&options.id));

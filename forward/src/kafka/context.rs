@@ -29,6 +29,14 @@ pub(super) struct Context {
     pub(super) reports: Mutex<Vec<(usize, Result<i64, Code>)>>,
     /// The end of the latest delay that a quota has imposed.
     pub(super) throttled_until: Mutex<Option<Instant>>,
+    /// The producer's identity in the latest statistics, which are its only source.
+    pub(super) identity: Mutex<Option<Identity>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Identity {
+    pub(super) producer_id: i64,
+    pub(super) epoch: i16,
 }
 
 /// The errors of a client's connections since its last successful request.
@@ -51,6 +59,7 @@ impl Context {
             trouble: Mutex::default(),
             reports: Mutex::default(),
             throttled_until: Mutex::default(),
+            identity: Mutex::default(),
         }
     }
 
@@ -87,6 +96,12 @@ impl ClientContext for Context {
     }
 
     fn stats(&self, statistics: Statistics) {
+        if let Some(eos) = statistics.eos.as_ref().filter(|eos| eos.producer_id >= 0)
+            && let Ok(epoch) = eos.producer_epoch.try_into()
+        {
+            *self.identity.lock() = Some(Identity { producer_id: eos.producer_id, epoch });
+        }
+
         let windows = statistics.brokers.values().filter_map(|broker| broker.throttle.as_ref());
         let longest_ms = windows.filter_map(|window| u32::try_from(window.max).ok()).max().unwrap_or(0);
         if longest_ms > 0 {

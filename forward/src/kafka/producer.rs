@@ -9,7 +9,7 @@ use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer as _, PurgeConfig};
 
 use super::calls::{Calls, Handle, Urgency, Warming, step};
-use super::context::{Native, Producer, Trouble, code_of};
+use super::context::{Identity, Native, Producer, Trouble, code_of};
 use super::{REQUEST, config};
 use crate::client::{Delivery, ProducerOptions};
 use crate::error::Stop;
@@ -27,6 +27,7 @@ pub(super) struct Session {
     shared: Arc<Shared>,
     pub(super) producer: Handle<Producer>,
     has_transactions: bool,
+    pub(super) transactional_id: String,
     is_idempotent: bool,
     /// Whether the cluster has refused this producer's idempotence, which a forwarder without transactions can do without.
     pub(super) lacks_idempotence: bool,
@@ -78,6 +79,7 @@ impl Session {
             shared,
             producer,
             has_transactions: options.has_transactions,
+            transactional_id: config::transactional_id(&options.id),
             is_idempotent: config.get("enable.idempotence") == Some("true"),
             lacks_idempotence: false,
             state: State::Idle,
@@ -85,6 +87,26 @@ impl Session {
             outcomes: Vec::new(),
             outstanding: 0,
         })
+    }
+
+    /// Returns the identity of a producer with transactions. The first call can wait for the next statistics.
+    pub(super) fn identity(&self, calls: &mut Calls) -> Result<Option<Identity>, Stop> {
+        assert!(self.state == State::Idle, "a transaction is open");
+        let started = Instant::now();
+
+        while self.has_transactions {
+            calls.serve_events();
+            calls.check(Urgency::Cancellable)?;
+            if let Some(identity) = *self.producer.events().identity.lock() {
+                return Ok(Some(identity));
+            }
+
+            if started.elapsed() > REQUEST {
+                return Err(Stop::Retry("the client does not report its producer id".to_owned()));
+            }
+            sleep(step(started));
+        }
+        Ok(None)
     }
 
     pub(super) fn send(

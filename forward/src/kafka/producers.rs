@@ -1,19 +1,31 @@
-//! Asks the brokers about producer ids and markers. A healthy run makes none of these requests.
+//! Reads producer ids and markers from the brokers, and writes markers. A healthy run makes none of these requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Kafka;
 use super::calls::Urgency;
-use super::config::transactional_id;
 use super::wire::Address;
-use super::wire::transactions::{Brokers, Partitions};
-use crate::client::{Answer, BatchHeader, NoAnswer, Producers};
+use super::wire::transactions::{Brokers, Partitions, Producer};
+use crate::client::{Answer, BatchHeader, Marker, NoAnswer, Producers};
 use crate::error::Stop;
 
 impl Kafka {
-    pub(super) fn find_producer_id(&mut self, id: &str) -> Result<Answer<Option<i64>>, Stop> {
-        let (addresses, id) = (self.brokers.clone(), transactional_id(id));
-        self.ask_brokers(move |brokers| brokers.producer_id(&addresses, &id))
+    /// librdkafka adds a partition to a transaction only with a record. The epoch of its producer fences these requests too.
+    pub(super) fn end_empty_transaction(
+        &mut self,
+        topic: &str,
+        indexes: &[u32],
+        marker: Marker,
+    ) -> Result<Answer<()>, Stop> {
+        let session = self.session.as_ref().expect("the producer has started");
+        let identity = session.identity(&mut self.calls)?.expect("the producer has transactions");
+        let producer = Producer { transactional_id: session.transactional_id.clone(), identity };
+
+        let addresses = self.brokers.clone();
+        let partitions = Partitions::from([(topic.to_owned(), indexes.to_vec())]);
+        let ended = self
+            .ask_brokers(move |brokers| brokers.write_markers(&addresses, &producer, &partitions, marker))?;
+        ended.map_err(|cause| Stop::Retry(format!("{topic}: cannot end the open transaction: {cause}")))
     }
 
     pub(super) fn describe_producers(
@@ -64,7 +76,7 @@ impl Kafka {
         let brokers = self.direct.get_or_insert_with(|| Brokers::new(self.shared.clone(), timeout)).clone();
 
         let result = self.calls.spawn(move || call(&brokers))?;
-        self.calls.receive(&result, None, Urgency::Cancellable)
+        self.calls.receive(&result, None, Urgency::Finishing)
     }
 }
 

@@ -23,7 +23,7 @@ const RECORDS_PER_CHECK: usize = 64;
 const PROBE_RECORDS: usize = 10_000;
 const NO_KEY: &str = "the record has no key, and the cluster's topic is compacted";
 const EXPIRED: &str = "the record is older than the topic's retention.ms, so the cluster would delete it at once; \
-                       raise that limit, or allow it with the option send-expired";
+                       raise that limit in the cluster, or allow it with --send-expired or send_expired";
 
 /// The records that have been queued since the last flush.
 pub(crate) struct Round {
@@ -109,6 +109,7 @@ impl Lane {
             self.is_idle = false;
             if self.pending.next == self.committed.next {
                 self.verify(context);
+                self.check_backlog();
             }
         }
 
@@ -138,7 +139,11 @@ impl Lane {
     ) -> Result<bool, Stop> {
         let limit = match self.is_waiting() {
             true => 0,
-            false => self.search.limit(self.committed.next).min(self.goal.unwrap_or(u64::MAX)),
+            false => self
+                .search
+                .limit(self.committed.next)
+                .min(self.goal.unwrap_or(u64::MAX))
+                .min(self.unchecked_offset()),
         };
         let (bytes_before, count_before) = (round.bytes, round.queued.len());
         let mut deadline = None;

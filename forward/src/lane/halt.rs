@@ -177,7 +177,7 @@ impl Lane {
     /// Returns whether a forwarder that is finishing has nothing more to do for the lane.
     pub(crate) fn is_done(&self) -> bool {
         match &self.halt.current {
-            None => self.is_idle && !self.has_hidden_records(),
+            None => self.is_idle && !self.is_unsettled(),
             Some((_, _, retry)) => {
                 // The very cause of the problem may keep the check from ending.
                 let is_silent = self.watch.as_ref().is_some_and(|watch| watch.is_silent);

@@ -3,8 +3,8 @@
 //! The records themselves prove nothing, because compaction removes both aborted and replaced ones. Only a repair needs
 //! this, and with it the permission to read the topic.
 
-use super::{HaltKind, Lane, Stage};
-use crate::client::{Answer, BatchKind, Client, NoAnswer};
+use super::{HaltKind, Lane, Stage, Trust};
+use crate::client::{Answer, BatchKind, Client, Marker, NoAnswer};
 use crate::error::Stop;
 
 const UNKNOWN: &str = "the cluster no longer shows whether it has committed the last records; \
@@ -24,17 +24,8 @@ enum Outcome {
 
 impl Lane {
     /// Accepts or undoes the last records. Returns the number of those that have become visible.
-    ///
-    /// `own_id` is the source's current producer id.
-    pub(crate) fn read_back(
-        &mut self,
-        own_id: Answer<Option<i64>>,
-        client: &mut dyn Client,
-    ) -> Result<u64, Stop> {
-        let outcome = match own_id {
-            Ok(own_id) => self.read_outcome(own_id, client)?,
-            Err(cause) => Err(cause),
-        };
+    pub(crate) fn read_back(&mut self, client: &mut dyn Client) -> Result<u64, Stop> {
+        let outcome = self.read_outcome(client)?;
 
         let in_doubt = HaltKind::InDoubt { can_skip: false };
         match outcome {
@@ -55,11 +46,23 @@ impl Lane {
         Ok(0)
     }
 
+    /// Returns to the progress from before the last commit.
+    fn undo(&mut self) {
+        debug_assert_eq!(self.unconfirmed, 0, "a transaction is open");
+
+        self.committed = self.committed.undone().expect("the last commit can be undone");
+        self.hidden = 0;
+        self.trust = Trust::Unverified;
+        self.stage = Stage::Unstored;
+        self.roll_back();
+        self.end_halt(HaltKind::Behind);
+    }
+
     /// Searches for the first marker of the records' producer after them.
-    fn read_outcome(&self, own_id: Option<i64>, client: &mut dyn Client) -> Result<Answer<Outcome>, Stop> {
+    fn read_outcome(&self, client: &mut dyn Client) -> Result<Answer<Outcome>, Stop> {
         let after = self.committed.after();
         let Some(mut from) = after.checked_sub(1) else { return Ok(Ok(Outcome::Unknown)) };
-        let mut producer_id = own_id;
+        let mut producer_id = client.producer_id()?;
         let mut has_last_batch = false;
 
         loop {
@@ -87,9 +90,9 @@ impl Lane {
                 }
 
                 match batch.kind {
-                    BatchKind::Commit => return Ok(Ok(Outcome::Committed)),
-                    BatchKind::Abort => return Ok(Ok(Outcome::Aborted)),
-                    // Compaction removes no marker before the records of its transaction.
+                    BatchKind::Marker(Marker::Commit) => return Ok(Ok(Outcome::Committed)),
+                    BatchKind::Marker(Marker::Abort) => return Ok(Ok(Outcome::Aborted)),
+                    // They extend the transaction, because compaction removes no marker before its records.
                     BatchKind::Records if has_last_batch => {}
                     BatchKind::Records | BatchKind::EmptyMarker => return Ok(Ok(Outcome::Unknown)),
                 }

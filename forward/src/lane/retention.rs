@@ -1,10 +1,12 @@
 //! Keeps back a backlog that is larger than the cluster's topic would keep.
 
+use kseg_store::Partition;
+
 use super::fill::sizes;
 use super::{HaltKind, Lane};
 
 const TOO_LARGE: &str = "the unsent records exceed the topic's retention.bytes, so the cluster would delete the first of them at once; \
-                         raise that limit, or allow it with the option send-expired";
+                         raise that limit in the cluster, or allow it with --send-expired or send_expired";
 
 /// The results of earlier measurements, so that no record is measured twice.
 #[derive(Default)]
@@ -19,7 +21,17 @@ impl Lane {
     /// Halts if the cluster could not keep all unsent records.
     pub(crate) fn check_backlog(&mut self) {
         let Some(limit) = self.retention.bytes else { return };
-        if !self.is_active() || !self.has_records() {
+        if !self.is_active() {
+            return;
+        }
+
+        // A few records fit even if each has the largest size.
+        let from = self.pending.next.max(self.backlog.measured);
+        let end = self.feed.partition().map(Partition::end_offset).or(self.end);
+        if let Some(end) = end
+            && end.saturating_sub(from).saturating_mul(self.retention.record_bytes) <= limit
+        {
+            self.backlog.measured = end.max(from);
             return;
         }
 
@@ -27,6 +39,11 @@ impl Lane {
             self.backlog.exceeded = Some(limit);
             self.halt(HaltKind::Refused, TOO_LARGE);
         }
+    }
+
+    /// Returns the offset from which records must wait for the next check.
+    pub(super) fn unchecked_offset(&self) -> u64 {
+        if self.retention.bytes.is_some() { self.backlog.measured } else { u64::MAX }
     }
 
     /// Returns whether the records that were not measured before take at most `limit` bytes.

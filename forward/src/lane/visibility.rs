@@ -1,7 +1,7 @@
 //! Whether a committed reader sees a partition's records.
 
 use super::Lane;
-use crate::watch::Waiver;
+use crate::watch::Watch;
 
 impl Lane {
     /// Returns the first offset of the source that a committed reader is not known to see.
@@ -15,13 +15,18 @@ impl Lane {
 
     /// Returns whether the lane may not send, because a transaction may be open in its partition.
     pub(super) fn is_waiting(&self) -> bool {
-        self.watch.as_ref().is_some_and(|watch| watch.waiver != Waiver::Granted)
+        self.watch.is_some()
     }
 
     /// Returns whether committed records may be invisible.
     pub(crate) fn has_hidden_records(&self) -> bool {
         let stable = self.watch.as_ref().and_then(|watch| watch.stable);
         !self.is_known_visible() || stable.is_some_and(|stable| stable < self.sent_end())
+    }
+
+    /// Returns whether this source may have left a transaction open in the partition.
+    pub(super) fn is_unsettled(&self) -> bool {
+        self.has_hidden_records() || self.watch.as_ref().is_some_and(Watch::may_be_own)
     }
 
     /// Returns whether the transaction of the last committed records has ended in the partition.
@@ -42,7 +47,7 @@ impl Lane {
     /// Returns whether the lane cannot continue or end before its partition has been checked.
     pub(crate) fn needs_check(&self) -> bool {
         let is_blocked = self.is_active() && self.has_records();
-        self.watch.is_some() && !self.is_in_doubt() && (is_blocked || self.has_hidden_records())
+        self.watch.is_some() && !self.is_in_doubt() && (is_blocked || self.is_unsettled())
     }
 
     /// Returns the offset in the cluster after the last committed record that the cluster must still have.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kseg_io_backends::env;
 
-use crate::client::{BatchHeader, BatchKind, Config, Isolation, OpenTransaction};
+use crate::client::{BatchHeader, BatchKind, Config, Isolation, Marker, OpenTransaction};
 use crate::sync::Instant;
 
 /// The transactional id of an application. Its markers are never skipped, because no forwarder could repair that.
@@ -62,6 +62,8 @@ pub(super) struct Entry {
     /// Its producer's next marker in the partition decides the outcome, whichever transaction that ends.
     producer_id: Option<i64>,
     outcome: Outcome,
+    /// The coordinator's decision about its own transaction, which a skipped marker does not change.
+    decision: Outcome,
     /// Whether it is the first of its batch.
     starts_batch: bool,
     place: Place,
@@ -238,6 +240,7 @@ impl Cluster {
             kind,
             producer_id,
             outcome,
+            decision: outcome,
             starts_batch,
             place: Place::Kept,
         });
@@ -265,6 +268,12 @@ impl Cluster {
         let producer_id = producer.id;
 
         for place in transaction.partitions {
+            for entry in self.log_mut(&place.0, place.1).into_iter().flatten() {
+                if entry.decision == Outcome::Open && entry.producer_id == Some(producer_id) {
+                    entry.decision = outcome;
+                }
+            }
+
             let is_unlucky = self.random.f64() < self.skip_chance;
             let has_no_leader =
                 self.skips_next.remove(&place) || self.leaderless.contains(&place) || is_unlucky;
@@ -307,7 +316,7 @@ impl Cluster {
             for entry in &mut log[..stable] {
                 entry.record.take_if(|record| record.value.is_none());
                 let is_kept = match entry.kind {
-                    Some(BatchKind::Commit | BatchKind::Abort) => with_records.remove(&entry.producer_id),
+                    Some(BatchKind::Marker(_)) => with_records.remove(&entry.producer_id),
                     _ => entry.record.is_some(),
                 };
 
@@ -326,7 +335,7 @@ impl Cluster {
             let stable = stable_offset(log);
             let mut keys = BTreeSet::new();
 
-            for entry in log[..stable].iter_mut().rev() {
+            for entry in log[..stable].iter_mut().rev().filter(|entry| entry.place == Place::Kept) {
                 let Some(record) = &entry.record else { continue };
                 if entry.outcome == Outcome::Aborted || (by_key && !keys.insert(record.key.clone())) {
                     entry.record = None;
@@ -382,9 +391,9 @@ impl Cluster {
         let seen = log[..end].iter().filter(|entry| self.is_committed(entry) && entry.place != Place::Unseen);
         let mut numbers = Vec::from_iter(seen.filter_map(number));
 
-        // A record that was deleted before its turn has arrived, unless it was aborted. It may be sent again.
-        let unseen =
-            log.iter().filter(|entry| entry.place == Place::Unseen && entry.outcome != Outcome::Aborted);
+        // A record that was deleted before its turn has arrived, unless its transaction was aborted. It may be sent again.
+        let has_arrived = |entry: &Entry| entry.decision != Outcome::Aborted || self.is_committed(entry);
+        let unseen = log.iter().filter(|entry| entry.place == Place::Unseen && has_arrived(entry));
         for unseen in unseen.filter_map(number) {
             if !numbers.contains(&unseen) {
                 numbers.insert(numbers.partition_point(|&seen| seen < unseen), unseen);
@@ -402,12 +411,14 @@ fn write_marker(log: &mut Vec<Entry>, producer_id: i64, outcome: Outcome) {
         entry.outcome = outcome;
     }
 
-    let kind = Some(if outcome == Outcome::Committed { BatchKind::Commit } else { BatchKind::Abort });
+    let kind =
+        Some(BatchKind::Marker(if outcome == Outcome::Committed { Marker::Commit } else { Marker::Abort }));
     log.push(Entry {
         record: None,
         kind,
         producer_id,
         outcome: Outcome::Committed,
+        decision: Outcome::Committed,
         starts_batch: true,
         place: Place::Kept,
     });

@@ -220,12 +220,38 @@ fn a_repair_finishes_while_another_topic_has_a_backlog() {
 }
 
 #[test]
-fn a_repair_aborts_only_the_next_record_of_the_source() {
+fn a_repair_sends_again_only_records_that_have_an_abort_marker() {
+    for (place, end) in all_faults() {
+        let mut case = Case::new(|_| {});
+        case.hang(place, end);
+        assert_eq!(case.restart(), Ok(()));
+
+        // Records that hang together with their progress are committed, whatever the coordinator had decided.
+        let repeated = if end == End::Abort && place != Place::Both { 10..20 } else { 0..0 };
+        assert_eq!(case.uncommitted_numbers(), Vec::from_iter((0..20).chain(repeated)), "{place:?} {end:?}");
+    }
+}
+
+#[test]
+fn a_repair_keeps_the_order_of_other_producers_keys() {
     let mut case = Case::new(|_| {});
-    case.hang(Place::Records, End::Abort);
+    case.hang(Place::Records, End::Commit);
+    case.erase(19..20);
 
     assert_eq!(case.restart(), Ok(()));
-    assert_eq!(case.uncommitted_numbers(), Vec::from_iter((0..20).chain([10]).chain(10..20)));
+    case.cluster.borrow_mut().clean("t", true);
+    assert_eq!(case.cluster.borrow().numbers("t", 0), Vec::from_iter(0..19));
+}
+
+#[test]
+fn a_hanging_abort_is_ended_although_nothing_is_left_to_send() {
+    let mut case = Case::new(|_| {});
+    case.hang(Place::Records, End::Abort);
+    case.events.delete_before(20).unwrap();
+
+    assert_eq!(case.restart(), Err(Incomplete));
+    assert!(case.device.reports("offsets 10 to 19 were not sent"));
+    assert!(!case.cluster.borrow().has_open_transaction());
 }
 
 #[test]
@@ -272,7 +298,7 @@ fn without_permission_to_read_only_the_hanging_partition_waits() {
         assert_eq!(case.cluster.borrow().numbers("u", 0).len(), 5);
 
         case.cluster.borrow_mut().write_only.clear();
-        assert!(case.device.await_sent(15) < MINUTE);
+        assert!(case.device.run_until(|device| device.status().lag == 0) < MINUTE);
         case.assert_exact(end);
     }
 }
@@ -283,24 +309,17 @@ fn a_hanging_commit_with_the_only_copy_is_never_aborted_in_silence() {
         let mut case = Case::new(|_| {});
         case.hang(Place::Records, End::Commit);
         case.events.delete_before(20).unwrap();
-        case.device.start();
-        case.device.run_for(MINUTE);
-        assert!(case.device.status().error.unwrap().contains("when it has a record to send"));
-
-        case.add();
         if !dies {
-            assert_eq!(case.device.finish(), Ok(()));
+            assert_eq!(case.restart(), Ok(()));
             case.assert_exact(());
             continue;
         }
 
-        // The first commit only stores the risk.
-        let progress = case.device.status().progress_topic;
-        let length = || case.cluster.borrow().log(&progress, 0).unwrap().len();
-        let before = length();
-        case.device.run_until(|_| length() > before);
-        case.die_at_commit();
+        case.device.link.borrow_mut().dies_in_repair = true;
+        case.device.start();
+        case.device.run_until(|device| !device.is_running());
 
+        case.add();
         assert_eq!(case.restart(), Err(Incomplete));
         assert!(case.device.reports("offsets 10 to 19 were not sent"));
         assert_eq!(case.cluster.borrow().numbers("t", 0), Vec::from_iter((0..10).chain(20..30)));

@@ -10,8 +10,8 @@ use kseg_format::Record;
 
 use super::cluster::{Entry, Message, Session, SharedCluster, log_start, open_transactions};
 use crate::client::{
-    self, Answer, BatchHeader, Client, Config, Delivery, Described, Fetched, Isolation, Layout, NO_RECORD,
-    NewTopic, NoAnswer, Position, ProducerOptions, Producers, Query, Refusal, Visitor,
+    self, Answer, BatchHeader, Client, Config, Delivery, Described, Fetched, Isolation, Layout, Marker,
+    NO_RECORD, NewTopic, NoAnswer, Position, ProducerOptions, Producers, Query, Refusal, Visitor,
 };
 use crate::error::Stop;
 use crate::lane::Lane;
@@ -29,6 +29,8 @@ pub(super) struct Link {
     pub(super) kills: f64,
     /// Whether the process is killed before its next commit.
     pub(super) dies_at_commit: bool,
+    /// Whether the process is killed between the two requests that write markers.
+    pub(super) dies_in_repair: bool,
     /// The number of further requests and replies after which the process is killed.
     pub(super) dies_after: Option<usize>,
     /// The number of further requests and replies after which the link is down, and for how long.
@@ -41,7 +43,7 @@ pub(super) struct Link {
     pub(super) random: fastrand::Rng,
     pub(super) downloaded: usize,
     pub(super) uploaded: usize,
-    /// The number of requests for the producer id, with which each inspection starts.
+    /// The number of requests for open transactions.
     pub(super) inspections: usize,
 }
 
@@ -84,6 +86,7 @@ impl Default for Link {
             loss: 0.0,
             kills: 0.0,
             dies_at_commit: false,
+            dies_in_repair: false,
             dies_after: None,
             outage: None,
             breaks_every: None,
@@ -379,13 +382,8 @@ impl Client for Simulated {
         self.carry(bytes)
     }
 
-    fn producer_id(&mut self, id: &str) -> Result<Answer<Option<i64>>, Stop> {
-        self.exchange()?;
-        self.link.borrow_mut().inspections += 1;
-        Ok(Ok(self.cluster.borrow().producer_id(id)))
-    }
-
     fn open_transactions(&mut self, partitions: &[(String, u32)]) -> Result<Vec<Answer<Producers>>, Stop> {
+        self.link.borrow_mut().inspections += 1;
         self.carry(100)?;
         let describe =
             |log: &[Entry]| Ok(Producers { log_start: log_start(log) as u64, open: open_transactions(log) });
@@ -504,6 +502,30 @@ impl Client for Simulated {
         let session = self.session.clone().ok_or(Stop::Reconnect)?;
         self.end_transaction(&session, false)?;
         self.carry(0)
+    }
+
+    fn producer_id(&mut self) -> Result<Option<i64>, Stop> {
+        Ok(self.session.as_ref().and_then(|(id, _)| self.cluster.borrow().producer_id(id)))
+    }
+
+    fn write_markers(&mut self, topic: &str, partitions: &[u32], marker: Marker) -> Result<Answer<()>, Stop> {
+        let session = self.session.clone().expect("the producer has transactions");
+        self.carry(100)?;
+        self.check_epoch()?;
+        if self.cluster.borrow().read_only.contains(topic) {
+            return Ok(Err(NoAnswer::Failed("forbidden".to_owned())));
+        }
+
+        for &partition in partitions {
+            self.cluster.borrow_mut().enlist(&session, topic, partition);
+        }
+        self.carry(0)?;
+        if std::mem::take(&mut self.link.borrow_mut().dies_in_repair) {
+            std::panic::resume_unwind(Box::new(Killed));
+        }
+
+        self.end_transaction(&session, marker == Marker::Commit)?;
+        self.carry(0).map(Ok)
     }
 
     fn translate(&mut self, _: &str, _: &mut [Lane], _: &[(usize, u64)]) -> Result<(), Stop> {

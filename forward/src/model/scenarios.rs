@@ -340,8 +340,14 @@ fn records_that_an_open_store_is_about_to_delete_stop_nothing() {
 #[test]
 fn a_backlog_beyond_the_size_limit_waits_until_the_limit_is_raised() {
     let (cluster, store, mut device) = setup();
-    let config =
-        |bytes| [("cleanup.policy", "delete"), ("segment.bytes", "50000"), ("retention.bytes", bytes)];
+    let config = |bytes| {
+        [
+            ("cleanup.policy", "delete"),
+            ("segment.bytes", "52000"),
+            ("max.message.bytes", "2000"),
+            ("retention.bytes", bytes),
+        ]
+    };
     cluster.borrow_mut().create("t", 1, &config("50000"));
     append(&partition(&store, "t", 1, 0), 0..100, 1000);
     assert_eq!([device.dry_run(), device.finish()], [Err(Refused); 2]);
@@ -353,6 +359,11 @@ fn a_backlog_beyond_the_size_limit_waits_until_the_limit_is_raised() {
 
     cluster.borrow_mut().create("t", 1, &config("52000"));
     assert!(device.await_sent(100) < MINUTE);
+
+    // A backlog that appears later is measured too.
+    append(&partition(&store, "t", 1, 0), 100..300, 1000);
+    device.run_for(MINUTE);
+    assert!(device.reports("t-0: stopped at offset 100: the unsent records exceed"));
 }
 
 #[test]

@@ -17,6 +17,7 @@ use crate::watch::{USUAL_LIFE, Watch};
 /// All entries are written again after this many offsets plus four for each, so that a reader needs only the topic's end.
 const REFRESH_OFFSETS: usize = 24;
 const REFRESH_FACTOR: usize = 4;
+pub(super) const START_OTHERS: &str = "if another source of this topic has stopped, start its forwarder";
 
 /// The entries of a claimed source, as its progress topic has them.
 pub(super) struct Book {
@@ -124,7 +125,9 @@ impl Book {
         if self.shared_watch.as_ref().is_some_and(|watch| watch.is_silent) {
             return Some(format!("{}: the topic does not answer", self.shared_topic));
         }
-        self.watch.as_ref()?.describe(&self.topic)
+        let wait = self.watch.as_ref()?.describe(&self.topic)?;
+        let is_shared = self.topic == self.shared_topic;
+        Some(if is_shared { format!("{wait}; {START_OTHERS}") } else { wait })
     }
 
     /// Records in the shared topic that the progress under `key` is in the source's own topic, if it has one.

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use super::Worker;
-use super::book::send;
+use super::book::{START_OTHERS, send};
 use super::stored::Stored;
-use crate::client::ProducerOptions;
+use crate::client::{Marker, ProducerOptions};
 use crate::error::Stop;
 use crate::lane::ABORT_ORPHAN;
 use crate::progress::{Entry, Progress, Undo};
@@ -21,7 +21,9 @@ impl Worker {
     pub(super) fn repair_progress(&mut self, stored: &Stored, log: &ProgressLog) -> Result<Stop, Stop> {
         let (topic, start) = (&log.topic, log.read.end);
         let Some(hanging) = log.hanging_records(&mut *self.client)? else {
-            return Ok(Stop::Retry(format!("{topic}: waiting for an open transaction of another source")));
+            return Ok(Stop::Retry(format!(
+                "{topic}: waiting for an open transaction of another source; {START_OTHERS}"
+            )));
         };
         if self.shared.settings.at_least_once {
             return Ok(Stop::Retry(format!(
@@ -47,12 +49,10 @@ impl Worker {
         }
         if is_orphan {
             let wait = describe_wait(topic, start, None);
-            return Ok(Stop::Retry(format!("{wait}; {ABORT_ORPHAN}")));
+            return Ok(Stop::Retry(format!("{wait}; the progress is saved; {ABORT_ORPHAN}")));
         }
 
-        self.shared.warn(format!("{topic}: aborting a transaction that the cluster has left open"));
-        send(&mut *self.client, topic, &[log.filler()], &self.pace)?;
-        self.client.abort()?;
+        self.write_markers(topic, &[0], Marker::Abort)?;
 
         // The marker of this abort can be skipped too.
         Ok(if is_repeated { Stop::Retry(describe_wait(topic, start, None)) } else { Stop::Reconnect })

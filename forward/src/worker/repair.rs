@@ -1,65 +1,62 @@
 //! Applies the remedies for transactions that stay open in the partitions of the records.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Worker;
-use crate::client::{Answer, Delivery, Isolation};
+use crate::client::{Marker, NoAnswer};
 use crate::error::Stop;
-use crate::lane::{Context, Remedy};
-use crate::progress::Entry;
+use crate::lane::Remedy;
 use crate::watch::Finding;
+
+const NO_TRANSACTIONS: &str = "only a run with transactions can recognize and end such a transaction";
 
 impl Worker {
     /// Returns the remedy that is due for a lane. A run without transactions repairs nothing.
-    pub(super) fn remedy(&mut self, number: usize, grace: Duration) -> Option<Remedy> {
+    pub(super) fn remedy(&self, number: usize, grace: Duration) -> Option<Remedy> {
         let remedy = self.lanes[number].remedy(grace)?;
         (remedy == Remedy::Inspect || !self.shared.settings.at_least_once).then_some(remedy)
     }
 
     pub(super) fn apply_remedies(&mut self, grace: Duration) -> Result<(), Stop> {
+        if (0..self.lanes.len()).all(|number| self.remedy(number, grace).is_none()) {
+            return Ok(());
+        }
+
         let mut uninspected = Vec::from_iter(0..self.lanes.len());
         uninspected.retain(|&number| self.remedy(number, grace) == Some(Remedy::Inspect));
         self.inspect_lanes(&uninspected)?;
 
-        let mut aborts = Vec::new();
-        let mut own_id = None;
+        let mut endings = BTreeMap::<_, Vec<_>>::new();
         for number in 0..self.lanes.len() {
-            match self.remedy(number, grace) {
+            let remedy = self.remedy(number, grace);
+            let lane = &mut self.lanes[number];
+            match remedy {
                 None | Some(Remedy::Inspect) => {}
-                Some(Remedy::Fence) => return Err(self.fence()),
-                Some(Remedy::Undo) => self.lanes[number].undo(),
-                Some(Remedy::Abort) => aborts.push(number),
-                Some(Remedy::Continue) => self.lanes[number].continue_transaction(),
-                Some(Remedy::Doubt) => self.lanes[number].pending.is_unsure = true,
-                Some(Remedy::ReadBack) => {
-                    let known = own_id.take().map_or_else(|| self.own_id(), Ok)?;
-                    self.sent += self.lanes[number].read_back(known.clone(), &mut *self.client)?;
-                    own_id = Some(known);
+                Some(Remedy::Doubt) => lane.pending.is_unsure = true,
+                Some(Remedy::End(marker)) => {
+                    endings.entry((lane.topic.clone(), marker)).or_default().push(number)
                 }
+                Some(Remedy::ReadBack) => self.sent += lane.read_back(&mut *self.client)?,
             }
         }
-        if own_id.is_some() || !uninspected.is_empty() {
-            self.client.release();
-            self.update_ledger();
-            self.publish_health();
+        for ((topic, marker), numbers) in endings {
+            self.end_in(topic, numbers, marker)?;
         }
 
-        let result = self.abort_in(&aborts);
-        if result.is_err() {
-            self.roll_back_lanes();
-        }
-        result
-    }
-
-    fn own_id(&mut self) -> Result<Answer<Option<i64>>, Stop> {
-        self.client.producer_id(&self.owner_key())
+        self.client.release();
+        self.update_ledger();
+        self.publish_health();
+        Ok(())
     }
 
     /// Asks the cluster whose transactions are open in each partition.
     pub(super) fn find_transactions(&mut self, partitions: &[(String, u32)]) -> Result<Vec<Finding>, Stop> {
-        let own_id = match self.own_id()? {
-            Ok(own_id) => own_id,
-            Err(cause) => return Ok(vec![Finding::Unknown(cause); partitions.len()]),
+        let Some(own_id) = self.client.producer_id()? else {
+            return Ok(vec![
+                Finding::Unknown(NoAnswer::Failed(NO_TRANSACTIONS.to_owned()));
+                partitions.len()
+            ]);
         };
 
         let answers = self.client.open_transactions(partitions)?;
@@ -76,60 +73,49 @@ impl Worker {
         let findings = self.find_transactions(&partitions)?;
 
         for (&number, finding) in numbers.iter().zip(findings) {
-            self.lanes[number].watch_mut().note_finding(finding);
-            if let Some(start) = self.lanes[number].lacks_undo()
-                && let Err(stop) = self.recover_undo(number, start)
-            {
-                self.lanes[number].watch_mut().finding = None;
-                return Err(stop);
-            }
-            self.sent += self.lanes[number].update_visibility();
-        }
-        Ok(())
-    }
-
-    /// Looks among the older entries for the progress from before the transaction at `start`. An old entry has no `undo`.
-    fn recover_undo(&mut self, number: usize, start: u64) -> Result<(), Stop> {
-        let lane = &mut self.lanes[number];
-        let topic = &self.connection.book().topic;
-        let key = format!("{}/{}", self.source_id, lane.key);
-
-        let mut before = None;
-        let offsets = self.client.bounds(topic, 0, Isolation::Committed)?;
-        self.client.read(topic, 0, offsets, Isolation::Committed, &mut |record| {
-            if record.key == Some(key.as_bytes())
-                && let Some(Entry::Progress(progress)) = record.value.and_then(Entry::parse)
-                && progress.after() <= start
-            {
-                before = Some(progress);
-            }
-        })?;
-
-        if let Some(before) = before.filter(|before| before.next < lane.committed.next) {
-            lane.set_undo(&before);
-        }
-        Ok(())
-    }
-
-    /// Writes an abort marker to the partitions of these lanes.
-    fn abort_in(&mut self, numbers: &[usize]) -> Result<(), Stop> {
-        for &number in numbers {
-            let context = Context { shared: &self.shared, source: &*self.source };
             let lane = &mut self.lanes[number];
-            if !lane.queue_for_abort(self.client.now(), &mut *self.client, context)? {
-                continue;
-            }
+            lane.watch_mut().note_finding(finding);
+            self.sent += lane.update_visibility();
+        }
+        Ok(())
+    }
+
+    /// Ends this source's hanging transactions in some partitions of a topic.
+    fn end_in(&mut self, topic: String, mut numbers: Vec<usize>, marker: Marker) -> Result<(), Stop> {
+        // A further attempt needs another inspection.
+        for &number in &numbers {
+            self.lanes[number].watch_mut().restart(false);
+        }
+
+        // A marker that a partition cannot take would block all transactions of the source.
+        self.survey(&BTreeSet::from([topic.clone()]), false)?;
+        numbers.retain(|&number| {
+            let lane = &self.lanes[number];
+            self.has_leader(lane) && !self.topics[&topic].lacks_replicas(lane.index)
+        });
+
+        let partitions = Vec::from_iter(numbers.iter().map(|&number| self.lanes[number].index));
+        self.write_markers(&topic, &partitions, marker)
+    }
+
+    /// Writes markers, and warns about the repair or its refusal.
+    pub(super) fn write_markers(
+        &mut self,
+        topic: &str,
+        partitions: &[u32],
+        marker: Marker,
+    ) -> Result<(), Stop> {
+        if partitions.is_empty() {
+            return Ok(());
+        }
+        let action = if marker == Marker::Commit { "committing" } else { "aborting" };
+        for partition in partitions {
             self.shared
-                .warn(format!("{}: aborting a transaction that the cluster has left open", lane.name()));
+                .warn(format!("{topic}-{partition}: {action} a transaction that the cluster has left open"));
+        }
 
-            // A rejected record has added the partition to the transaction too.
-            let deliveries = self.client.flush(self.pace.patience(0))?;
-            lane.roll_back();
-            self.client.abort()?;
-
-            if deliveries.iter().any(|delivery| matches!(delivery, Delivery::Stalled(_))) {
-                return Err(Stop::Reconnect);
-            }
+        if let Err(cause) = self.client.write_markers(topic, partitions, marker)? {
+            self.shared.warn(format!("{topic}: cannot end the open transaction yet: {cause}"));
         }
         Ok(())
     }

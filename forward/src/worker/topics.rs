@@ -54,7 +54,7 @@ impl Topic {
     }
 
     /// Returns whether a partition has a leader, but too few replicas to take records.
-    fn lacks_replicas(&self, index: u32) -> bool {
+    pub(super) fn lacks_replicas(&self, index: u32) -> bool {
         let needed =
             self.target_config.as_ref().and_then(|config| plan::limit(config, "min.insync.replicas"));
         let Some((layout, needed)) = self.layout().zip(needed) else { return false };
@@ -330,6 +330,14 @@ impl Worker {
         };
 
         let Some(layout) = topic.layout() else { return risks };
+        for (key, value) in settings.topic_config.iter().filter(|(_, value)| !value.is_empty()) {
+            let found = topic.target_config.as_ref().and_then(|target| target.get(key));
+            if let Some(found) = found.filter(|found| *found != value && key.starts_with("retention.")) {
+                risks.push(format!(
+                    "the topic exists with {key}={found}, and {key}={value} applies only to new topics"
+                ));
+            }
+        }
         if layout.partitions > topic.partitions {
             risks.push(format!(
                 "the cluster has {} partitions, so other producers place keys differently",

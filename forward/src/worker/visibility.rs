@@ -271,7 +271,7 @@ impl Worker {
         ((GRACE + self.client.round_trip() * 4) * (1 << self.lessons.fences.min(5))).min(USUAL_LIFE)
     }
 
-    pub(super) fn fence(&mut self) -> Stop {
+    fn fence(&mut self) -> Stop {
         self.lessons.fences += 1;
         Stop::Reconnect
     }

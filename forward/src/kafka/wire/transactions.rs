@@ -1,36 +1,47 @@
-//! The requests that show producer ids and markers, which librdkafka hides. Kafka has all of them since 3.0.
+//! The requests that show producer ids and markers, and those for a transaction without records. librdkafka offers neither.
+//!
+//! Kafka has all of them since 2.8.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kseg_format::{Batch, Batches, ControlKey, ControlType};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::codec::{Api, Reply, Request};
 use super::{Address, Connection, check, code_from};
-use crate::client::{Answer, BatchHeader, BatchKind, NoAnswer, OpenTransaction, Producers};
+use crate::client::{Answer, BatchHeader, BatchKind, Marker, NoAnswer, OpenTransaction, Producers};
+use crate::kafka::context::Identity;
 use crate::shared::Shared;
-use crate::sync::Mutex;
+use crate::sync::{Mutex, sleep};
 
 /// The last version in which only the leader answers.
 const FETCH: Api = Api::new(1, 10);
 const LIST_OFFSETS: Api = Api::new(2, 1);
 const FIND_COORDINATOR: Api = Api::new(10, 1);
 const DESCRIBE_PRODUCERS: Api = Api::flexible(61, 0);
-const DESCRIBE_TRANSACTIONS: Api = Api::flexible(65, 0);
+/// These versions leave the epoch as it is, like those that librdkafka uses.
+const ADD_PARTITIONS_TO_TXN: Api = Api::new(24, 1);
+const END_TXN: Api = Api::new(26, 1);
 
 const CONSUMER: i32 = -1;
 const EARLIEST: i64 = -2;
 const TRANSACTION_KEY: i8 = 1;
-const TRANSACTIONAL_ID_NOT_FOUND: i16 = 105;
+/// The pause after the coordinator has answered that it is still writing the markers of the last transaction.
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// The size of a fetch, unless its first batch is larger. It takes 32 s at 64 kbit/s.
 const FETCH_BYTES: i32 = 256 << 10;
 
 /// The indexes of some partitions, by topic.
 pub(in crate::kafka) type Partitions = BTreeMap<String, Vec<u32>>;
 type Answers<T> = BTreeMap<(String, u32), Answer<T>>;
+
+pub(in crate::kafka) struct Producer {
+    pub(in crate::kafka) transactional_id: String,
+    pub(in crate::kafka) identity: Identity,
+}
 
 /// Connections to brokers, each opened by its first request.
 #[derive(Clone)]
@@ -45,13 +56,40 @@ impl Brokers {
         Brokers { shared, timeout, connections: Arc::default() }
     }
 
-    /// Returns the producer id of a transactional id. Any of the `brokers` can name its coordinator.
-    pub(in crate::kafka) fn producer_id(&self, brokers: &[Address], id: &str) -> Answer<Option<i64>> {
+    /// Adds the partitions to a new transaction, and ends it. Any of the `brokers` can name the coordinator.
+    ///
+    /// The outer error means that the transaction may be open, and the inner one that it has not started.
+    pub(in crate::kafka) fn write_markers(
+        &self,
+        brokers: &[Address],
+        producer: &Producer,
+        partitions: &Partitions,
+        marker: Marker,
+    ) -> Answer<Answer<()>> {
         let mut coordinator = Err(NoAnswer::Failed("the cluster lists no broker".to_owned()));
         for broker in brokers {
-            coordinator = coordinator.or_else(|_| self.call(broker, |own| own.find_coordinator(id)));
+            coordinator = coordinator
+                .or_else(|_| self.call(broker, |own| own.find_coordinator(&producer.transactional_id)));
         }
-        self.call(&coordinator?, |own| own.producer_id(id))
+        let coordinator = match coordinator {
+            Ok(coordinator) => coordinator,
+            Err(cause) => return Ok(Err(cause)),
+        };
+
+        let started = Instant::now();
+        loop {
+            match self.call(&coordinator, |own| own.add_partitions(producer, partitions))? {
+                Code::NoError => break,
+                Code::ConcurrentTransactions if started.elapsed() < self.timeout => sleep(BUSY_PAUSE),
+                code @ (Code::ConcurrentTransactions
+                | Code::TopicAuthorizationFailed
+                | Code::UnknownTopicOrPartition) => {
+                    return Ok(Err(NoAnswer::Failed(code.to_string())));
+                }
+                code => return Err(NoAnswer::Failed(code.to_string())),
+            }
+        }
+        self.call(&coordinator, |own| own.end_transaction(producer, marker)).map(Ok)
     }
 
     pub(in crate::kafka) fn producers(
@@ -104,7 +142,7 @@ impl Brokers {
 impl Connection {
     fn request(&self, api: Api) -> io::Result<Request> {
         if !self.supports(api) {
-            return Err(io::Error::other("the broker cannot describe transactions, as Kafka can since 3.0"));
+            return Err(io::Error::other("the broker cannot describe transactions, as Kafka can since 2.8"));
         }
         Ok(Request::new(api))
     }
@@ -122,24 +160,42 @@ impl Connection {
         Ok((host, reply.i32()?.try_into().map_err(io::Error::other)?))
     }
 
-    fn producer_id(&mut self, id: &str) -> io::Result<Option<i64>> {
-        let mut request = self.request(DESCRIBE_TRANSACTIONS)?;
-        request.count(1)?;
-        request.string(id)?;
+    fn request_of(&self, api: Api, producer: &Producer) -> io::Result<Request> {
+        let mut request = self.request(api)?;
+        request.string(&producer.transactional_id)?;
+        request.i64(producer.identity.producer_id);
+        request.i16(producer.identity.epoch);
+        Ok(request)
+    }
+
+    /// Returns the cause if the coordinator refuses any partition. It then adds none.
+    fn add_partitions(&mut self, producer: &Producer, partitions: &Partitions) -> io::Result<Code> {
+        let mut request = self.request_of(ADD_PARTITIONS_TO_TXN, producer)?;
+        write_partitions(&mut request, partitions, |_| {})?;
 
         let mut reply = self.call(request)?;
         let _throttle_ms = reply.i32()?;
-        let _transactions = reply.count()?;
-        match reply.i16()? {
-            TRANSACTIONAL_ID_NOT_FOUND => return Ok(None),
-            code => check(code, None)?,
+        let mut cause = Code::NoError;
+        for _ in 0..reply.count()? {
+            let _topic = reply.string()?;
+            for _ in 0..reply.count()? {
+                let _index = reply.i32()?;
+                let code = code_from(reply.i16()?);
+                if matches!(cause, Code::NoError | Code::OperationNotAttempted) && code != Code::NoError {
+                    cause = code;
+                }
+            }
         }
+        Ok(cause)
+    }
 
-        let _id = reply.string()?;
-        let _state = reply.string()?;
-        let _timeout_ms = reply.i32()?;
-        let _start_ms = reply.i64()?;
-        reply.i64().map(Some)
+    fn end_transaction(&mut self, producer: &Producer, marker: Marker) -> io::Result<()> {
+        let mut request = self.request_of(END_TXN, producer)?;
+        request.i8((marker == Marker::Commit).into());
+
+        let mut reply = self.call(request)?;
+        let _throttle_ms = reply.i32()?;
+        check(reply.i16()?, None)
     }
 
     fn log_starts(&mut self, partitions: &Partitions) -> io::Result<Answers<u64>> {
@@ -297,8 +353,8 @@ fn header_of(batch: Batch<'_>) -> Result<BatchHeader, kseg_format::DecodeError> 
     let record = batch.records(&mut scratch, FETCH_BYTES as usize)?.next().transpose()?;
     let key = record.map(|record| ControlKey::parse(record.key().unwrap_or_default())).transpose()?;
     let kind = match key.map(|key| key.kind) {
-        Some(ControlType::Commit) => BatchKind::Commit,
-        Some(ControlType::Abort) => BatchKind::Abort,
+        Some(ControlType::Commit) => BatchKind::Marker(Marker::Commit),
+        Some(ControlType::Abort) => BatchKind::Marker(Marker::Abort),
         _ => BatchKind::EmptyMarker,
     };
     Ok(BatchHeader { offsets, producer_id, kind })

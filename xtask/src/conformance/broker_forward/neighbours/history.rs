@@ -375,7 +375,8 @@ impl History {
     pub(super) fn count(&self, tally: &mut Tally) {
         tally.records += self.count;
         tally.skipped_markers += self.skipped_markers;
-        tally.repairs += self.forwarder.messages().matches("aborting a transaction").count();
+        tally.repairs +=
+            self.forwarder.messages().matches("a transaction that the cluster has left open").count();
         tally.undecided += usize::from(self.is_undecided());
     }
 
