@@ -11,6 +11,8 @@ use kseg_format::Timestamp;
 
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 const EXPECTED: &str = "expected milliseconds since 1970, or a time such as 2024-10-05T02:00:00Z";
+/// A smaller number without a unit is more likely a year, a count of days or a counter than a time in milliseconds.
+pub(crate) const PLAUSIBLE_MS: i64 = 100_000_000_000;
 
 /// A time from the command line.
 #[derive(Clone, Debug)]

@@ -181,7 +181,8 @@ pub(super) fn decode(
             let text = if json.starts_with('"') { nested("the timestamp", json)? } else { json.to_owned() };
             let timestamp = timestamp(&text, warnings)?;
             // An export has the milliseconds that were stored, however unlikely they are.
-            if timestamps.is_none() && object.origin_fields().is_empty() {
+            let is_number = text.trim().replace(',', ".").parse::<f64>().is_ok();
+            if is_number && timestamps.is_none() && object.origin_fields().is_empty() {
                 refuse_other_unit(timestamp)?;
             }
             RecordTime::Given(timestamp)
@@ -200,11 +201,14 @@ pub(super) fn decode(
 /// Fails if `timestamp` seems not to be milliseconds, because retention could then delete the record at once.
 fn refuse_other_unit(timestamp: Option<Timestamp>) -> Result<(), LineError> {
     let Some(ms) = timestamp.map(Timestamp::get) else { return Ok(()) };
-    let Some((unit, likely)) = time::likely_unit(ms) else { return Ok(()) };
-    Err(LineError(format!(
-        "the timestamp {ms} looks like {unit}; write {likely} or \"{}\", or pass --timestamps field to store it as it is",
-        time::format(likely)
-    )))
+    let doubt = match time::likely_unit(ms) {
+        Some((unit, likely)) => format!("looks like {unit}; write {likely} or \"{}\"", time::format(likely)),
+        None if ms < time::PLAUSIBLE_MS => {
+            format!("is read as milliseconds ({}); write a date such as \"2024-01-01\"", time::format(ms))
+        }
+        None => return Ok(()),
+    };
+    Err(LineError(format!("the timestamp {ms} {doubt}, or pass --timestamps field to store it as it is")))
 }
 
 /// Returns the error for a line that is not a JSON object.

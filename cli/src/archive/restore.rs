@@ -26,9 +26,6 @@ Examples:
   kseg archive restore s3://backups/app restored --partial
   kseg archive restore s3://backups/app existing-store --topic users";
 
-/// The first time that has 12 digits in milliseconds, in 1973. A lower number is a year, a date or in another unit.
-const PLAUSIBLE_MS: i64 = 100_000_000_000;
-
 /// Rebuilds a store or a broker's directory from an archive
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
@@ -64,7 +61,7 @@ fn checked(option: &str, arg: &TimeArg) -> Result<SystemTime> {
     let problem = match (time, &arg.doubt) {
         (_, Some(doubt)) => doubt.clone(),
         (None, _) => "must not be before 1970".to_owned(),
-        _ if arg.is_number && ms < PLAUSIBLE_MS => {
+        _ if arg.is_number && ms < time::PLAUSIBLE_MS => {
             format!("{ms} is read as milliseconds ({}); write a date, such as 2024-01-01", time::format(ms))
         }
         (Some(time), None) => {

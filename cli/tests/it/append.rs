@@ -190,6 +190,24 @@ fn json_keeps_its_timestamp_unless_an_option_replaces_it() {
 }
 
 #[test]
+fn a_small_json_timestamp_needs_an_option_a_unit_or_an_export() {
+    let f = Fixture::new();
+    for number in ["45292", "2024", "\"2024\"", "45292.0", "0"] {
+        let line = format!(r#"{{"value":"a","ts":{number}}}"#);
+        let refused = f.run("append d/t-0 --format json", &line, 1).err;
+        assert_has(&refused, r#"write a date such as "2024-01-01", or pass --timestamps field"#);
+    }
+
+    f.run("append d/t-0 --format json --timestamps field", r#"{"value":"a","ts":45292}"#, 0);
+    let lines = r#"{"value":"b","ts":"2024ms"}
+        {"value":"c","ts":"1970-01-01T00:00:05Z"}
+        {"topic":"t","offset":0,"ts":7,"payload":"d"}"#;
+    f.run("append d/t-0 --format json", lines, 0);
+    f.run("append copy/t-0 --format json", &f.ok("cat d/t-0 --json").out, 0);
+    assert_eq!(f.ok("cat copy/t-0 --timestamps").out, "45292\ta\n2024\tb\n5000\tc\n7\td\n");
+}
+
+#[test]
 fn a_byte_order_mark_selects_the_encoding_of_text() {
     for (options, line, stored) in [
         ("--format json", r#"{"key":"k","value":"é上"}"#, "k\té上\n"),
