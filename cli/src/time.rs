@@ -20,7 +20,10 @@ pub(crate) struct TimeArg {
     pub(crate) time: Timestamp,
     /// A description of the likely mistake, if the argument is a number in another unit.
     pub(crate) doubt: Option<String>,
-    pub(crate) is_number: bool,
+    /// Whether the argument is a number, with or without `ms` or `@`.
+    is_number: bool,
+    /// Whether the argument is a number without a unit.
+    pub(crate) lacks_unit: bool,
     /// Whether the argument states no zone, and was read as UTC.
     lacks_zone: bool,
 }
@@ -124,9 +127,10 @@ pub(crate) fn parse_checked(text: &str) -> Result<TimeArg, String> {
         let (read, likely) = (format(ms), format(likely));
         format!("{text} is read as milliseconds ({read}), but looks like {unit}; if so, write {likely}")
     });
-    let is_number = text.parse::<i64>().is_ok();
+    let is_number = text.trim_start_matches('@').trim_end_matches("ms").parse::<f64>().is_ok();
+    let lacks_unit = text.parse::<i64>().is_ok();
     let lacks_zone = !is_number && Pieces::parse(text).is_ok_and(|pieces| pieces.offset().is_none());
-    Ok(TimeArg { time: Timestamp::new(ms), doubt, is_number, lacks_zone })
+    Ok(TimeArg { time: Timestamp::new(ms), doubt, is_number, lacks_unit, lacks_zone })
 }
 
 /// Parses an argument, and refuses a number that seems to be in another unit.

@@ -90,14 +90,15 @@ pub fn parse_duration_in(text: &str, unit: &str) -> Result<Duration, UnitError> 
     parse_duration(&[text.trim(), if has_unit { "" } else { unit }].concat())
 }
 
-const AMBIGUOUS_SEPARATOR: &str = "the comma or point can separate thousands or start a fraction";
+const AMBIGUOUS_SEPARATOR: &str = "the comma, point or space can separate thousands or start a fraction";
 
-/// Returns whether `number` has a comma, or a point that some countries write between thousands, as in `1.500`.
+/// Returns whether `number` has a comma, an inner space, or a point that some countries write between thousands, as in `1.500`.
 pub fn has_ambiguous_separator(number: &str) -> bool {
     let is_thousands = |(whole, fraction): (&str, &str)| {
         (1..=3).contains(&whole.len()) && !whole.starts_with('0') && fraction.len() == 3
     };
-    number.contains(',') || number.trim().split_once('.').is_some_and(is_thousands)
+    let number = number.trim();
+    number.contains(|c: char| c == ',' || c.is_whitespace()) || number.split_once('.').is_some_and(is_thousands)
 }
 
 #[cfg(all(test, not(loom)))]
@@ -121,7 +122,7 @@ mod tests {
     #[test]
     fn a_doubtful_size_is_refused_with_the_cause() {
         for (texts, cause) in [
-            (&["5.000", "5,000", "1,5k", "1.500 MB"][..], "thousands"),
+            (&["5.000", "5,000", "1,5k", "1.500 MB", "1 5GB"][..], "thousands"),
             (&["1.5", "5.0", "0.5B", "1.000.000", "1e-3", "-1"], "must be whole"),
             (&["80Mb", "1Gib"], "bits"),
             (&["", "k", "4x", "-1k", "10%", "inf"], "not a size"),
@@ -150,7 +151,7 @@ mod tests {
     #[cfg(feature = "durations")]
     fn a_doubtful_duration_is_refused_with_the_cause() {
         for (texts, cause) in [
-            (&["5.000ms", "1,5h", "1h 1.500s"][..], "thousands"),
+            (&["5.000ms", "1,5h", "1h 1.500s", "1 5d"][..], "thousands"),
             (&["6M", "1h 6 M"], "months"),
             (&["7", "7x", "1h30"], "unit is missing"),
             (&["", "s", "-1s", "inf"], "not a duration"),

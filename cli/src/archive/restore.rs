@@ -61,7 +61,7 @@ fn checked(option: &str, arg: &TimeArg) -> Result<SystemTime> {
     let problem = match (time, &arg.doubt) {
         (_, Some(doubt)) => doubt.clone(),
         (None, _) => "must not be before 1970".to_owned(),
-        _ if arg.is_number && ms < time::PLAUSIBLE_MS => {
+        _ if arg.lacks_unit && ms < time::PLAUSIBLE_MS => {
             format!("{ms} is read as milliseconds ({}); write a date, such as 2024-01-01", time::format(ms))
         }
         (Some(time), None) => {

@@ -70,6 +70,24 @@ fn a_number_in_another_unit_deletes_nothing_without_force() {
 }
 
 #[test]
+fn no_spelling_of_a_number_bypasses_the_guards() {
+    let fixture = Fixture::new();
+    fixture.fill("t-0", 30);
+    for (option, value, cause) in [
+        ("--before", "1728093600000000ms", "more than a day in the future"),
+        ("--before", "@17280936000", "more than a day in the future"),
+        ("--older-than", "1 5d", "space"),
+        ("--max-size", "1 5kB", "space"),
+        ("--max-size", "5e0", "write 5B, 5MB or 5GiB"),
+    ] {
+        let output = crate::run::kseg_in(&fixture.path(""), &["trim", "d", option, value, "--write"], b"");
+        assert_eq!(output.status.code(), Some(2), "{value}");
+        assert_has(&String::from_utf8_lossy(&output.stderr), cause);
+    }
+    assert_eq!(fixture.count("t-0"), 30);
+}
+
+#[test]
 fn plans_show_the_time_limit_in_utc() {
     let fixture = Fixture::new();
     fixture.fill("t-0", 30);
