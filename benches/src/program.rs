@@ -47,6 +47,7 @@ use std::sync::Arc;
 
 use clap::Parser;
 use kseg_io_backends::Backend;
+use kseg_io_backends::escape::escape;
 
 use crate::program::args::Args;
 use crate::program::model::Run;
@@ -72,7 +73,7 @@ pub fn main_with(
     let args = match Args::try_parse_from(&arguments) {
         Ok(args) => args,
         Err(error) if error.use_stderr() => {
-            terminal::log(error.render().to_string().trim_end());
+            terminal::log_usage(error);
             return ExitCode::from(2);
         }
         Err(help) => {
@@ -118,7 +119,8 @@ fn run(args: &Args, arguments: &[OsString], custom: Vec<Arc<dyn Backend>>) -> Re
     // A failure of either destination must not lose the results in the other.
     let written = output.write(&run, changes.as_ref());
     let piped = output.print_json(&run, changes.as_ref());
-    let paths = String::from_iter(written.iter().flatten().map(|path| format!("Wrote {}\n", path.display())));
+    let paths = written.iter().flatten().map(|path| escape(format!("Wrote {}", path.display())) + "\n");
+    let paths = String::from_iter(paths);
     let printed = terminal::print(&paths).and_then(|()| terminal::print_results(&run, changes.as_ref()));
     written?;
 

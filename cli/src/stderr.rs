@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use clap::error::ContextValue;
+use clap::error::{ContextKind, ContextValue};
 
 use crate::ui;
 
@@ -32,8 +32,12 @@ pub(crate) fn exit_with(mut error: clap::Error) -> ! {
     // Rendering would drop the escape sequences in a quoted argument, and keep its newlines.
     let context: Vec<_> = error.context().map(|(kind, value)| (kind, value.clone())).collect();
     for (kind, value) in context {
-        if let ContextValue::String(text) = value {
+        if let ContextValue::String(text) = value
+            && text.contains(ui::is_unprintable)
+        {
             error.insert(kind, ContextValue::String(ui::escape(text)));
+            // The tips repeat the argument, mixed with clap's own escape sequences.
+            error.insert(ContextKind::Suggested, ContextValue::None);
         }
     }
 

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use console::{Style, measure_text_width};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+pub(crate) use kseg_io_backends::escape::{escape, is_unprintable};
 
 use crate::error::{Error, Result};
 
@@ -22,29 +23,6 @@ pub(crate) fn print_verdict(bytes: impl AsRef<[u8]>) -> Result<()> {
         Err(Error::OutputClosed) => Ok(()),
         printed => printed,
     }
-}
-
-/// Returns whether a terminal may act on `c` instead of showing it.
-pub(crate) fn is_unprintable(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// Escapes control characters, text direction overrides and invalid UTF-8. Escaping twice changes nothing.
-pub(crate) fn escape(bytes: impl AsRef<[u8]>) -> String {
-    let mut out = String::with_capacity(bytes.as_ref().len());
-    for chunk in bytes.as_ref().utf8_chunks() {
-        for c in chunk.valid().chars() {
-            if c.is_ascii_control() {
-                let _ = write!(out, "{}", (c as u8).escape_ascii());
-            } else if is_unprintable(c) {
-                out.extend(c.escape_unicode());
-            } else {
-                out.push(c);
-            }
-        }
-        let _ = write!(out, "{}", chunk.invalid().escape_ascii());
-    }
-    out
 }
 
 /// Returns a path as escaped text.

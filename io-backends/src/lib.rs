@@ -53,6 +53,8 @@ mod backend;
 pub mod custom;
 mod engine;
 mod error;
+#[doc(hidden)]
+pub mod escape;
 mod file_name;
 mod group;
 #[cfg(any(doc, doctest))]

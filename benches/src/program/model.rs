@@ -547,10 +547,10 @@ impl Candidate {
     }
 }
 
-/// Replaces control characters, which would corrupt tables, terminals and SVG.
+/// Escapes control characters, which would corrupt tables, terminals and SVG.
 fn replace_controls(value: &mut Value) {
     match value {
-        Value::String(text) => *text = text.replace(char::is_control, "\u{fffd}"),
+        Value::String(text) => *text = kseg_io_backends::escape::escape(&text),
         Value::Array(items) => items.iter_mut().for_each(replace_controls),
         Value::Object(fields) => fields.values_mut().for_each(replace_controls),
         _ => {}

@@ -3,7 +3,9 @@
 use std::cell::Cell;
 use std::io::{self, Write as _};
 
+use clap::error::ContextValue;
 use console::Style;
+use kseg_io_backends::escape::escape;
 use textwrap::core::display_width;
 
 use crate::Category;
@@ -54,17 +56,31 @@ pub(crate) fn write_stdout(text: &str) -> io::Result<()> {
     out.flush()
 }
 
-/// Writes a line to standard error.
+/// Writes one line to standard error, with control characters escaped.
 pub(crate) fn log(line: &str) {
     // There is nowhere left to report a failure.
-    let _ = writeln!(io::stderr(), "{}", printable(line));
+    let _ = writeln!(io::stderr(), "{}", escape(line));
 }
 
+/// Writes a usage error to standard error.
+pub(crate) fn log_usage(mut error: clap::Error) {
+    // Rendering would drop the escape sequences in a quoted argument, and keep its newlines.
+    let context: Vec<_> = error.context().map(|(kind, value)| (kind, value.clone())).collect();
+    for (kind, value) in context {
+        if let ContextValue::String(text) = value {
+            error.insert(kind, ContextValue::String(escape(text)));
+        }
+    }
+
+    error.render().to_string().lines().for_each(log);
+}
+
+/// Escapes each line of `text`.
 fn printable(text: &str) -> String {
-    text.replace(|c: char| c.is_control() && c != '\n', "\u{fffd}")
+    Vec::from_iter(text.split('\n').map(escape)).join("\n")
 }
 
-/// Prints the results, ending with the advice. The functions for lines and cells replace control characters.
+/// Prints the results, ending with the advice. The functions for lines and cells escape control characters.
 pub(crate) fn print_results(run: &Run, changes: Option<&Changes>) -> io::Result<()> {
     let mut sections = Vec::new();
     for scenario in run.measured().filter(|scenario| scenario.sweep.is_none() && !design::includes(scenario))

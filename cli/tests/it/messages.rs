@@ -58,6 +58,7 @@ fn every_message_escapes_control_characters() {
 
         let message = String::from_utf8(output.stderr).expect("text");
         assert!(!message.contains(['\x1b', '\x07', '\r', '\u{9b}', '\u{202e}']), "{message:?}");
+        assert!(!message.contains("\n\\u{9b}"), "the argument starts a line: {message:?}");
         assert_has(&message, r"\x1b]0;a\x07\r\n\u{9b}\u{202e}");
     }
 }
