@@ -16,6 +16,13 @@ const ATTEMPTS: u32 = 200;
 /// The pause between checks for the writer's next commit.
 const POLL: Duration = Duration::from_millis(1);
 
+/// Whether a change is committed, or only prepared to find its errors.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Check,
+    Commit,
+}
+
 impl Archive {
     /// Removes the topic with the given [id](crate::ArchivedTopic::id) and its consumer positions from the newest state. The
     /// history keeps them until they [expire](Self::expire_history).
@@ -27,7 +34,7 @@ impl Archive {
     /// [`Error::InvalidInput`] if there is no such topic. Without `force`, also if the source still had it at the last upload.
     /// That source would upload it again, or lose its offloaded records.
     pub fn remove_topic(&self, id: &str, force: bool) -> Result<()> {
-        self.change(|manifest| match manifest.topics.get(id) {
+        self.change(Mode::Commit, |manifest| match manifest.topics.get(id) {
             None => Err(Error::invalid(format!("{}: the archive has no topic with the id {id:?}", self.url()))),
             Some(topic) if topic.missing_since.is_none() && !force => Err(Error::invalid(format!(
                 "{}: the source still had the topic {} at the last upload; delete it there and upload, or force the removal",
@@ -49,7 +56,7 @@ impl Archive {
     /// # Errors
     /// [`Error::Request`] unless all objects were removed. The call can be repeated.
     pub fn expire_history(&self) -> Result<()> {
-        self.change(|manifest| {
+        self.change(Mode::Commit, |manifest| {
             (manifest.history.points, manifest.history.unlisted) = (Vec::new(), None);
             manifest.staged.clear();
             Ok(())
@@ -62,8 +69,24 @@ impl Archive {
     /// # Errors
     /// Also fails with [`Error::InvalidInput`] if no state has the topic.
     pub fn expire_topic_history(&self, name_or_id: &str) -> Result<()> {
+        self.expire_topic(Mode::Commit, name_or_id)
+    }
+
+    /// Checks that the archive allows a removal, and changes nothing. With a `topic`, the check is that of
+    /// [`expire_topic_history`](Self::expire_topic_history).
+    ///
+    /// # Errors
+    /// Fails if the latest upload has lost its manifests, or if no state has the `topic`. Write access is not checked.
+    pub fn check_removal(&self, topic: Option<&str>) -> Result<()> {
+        match topic {
+            Some(name_or_id) => self.expire_topic(Mode::Check, name_or_id),
+            None => self.change(Mode::Check, |_| Ok(())),
+        }
+    }
+
+    fn expire_topic(&self, mode: Mode, name_or_id: &str) -> Result<()> {
         let (mut keys, mut searched) = (BTreeSet::new(), 0);
-        self.change(|manifest| {
+        self.change(mode, |manifest| {
             let keys_in = |state: &ArchiveManifest| {
                 let topics =
                     state.topics.iter().filter(|(key, topic)| *key == name_or_id || topic.name == name_or_id);
@@ -90,7 +113,7 @@ impl Archive {
     }
 
     /// Commits the newest manifest with a change, and removes what it no longer needs.
-    fn change(&self, mut edit: impl FnMut(&mut ArchiveManifest) -> Result<()>) -> Result<()> {
+    fn change(&self, mode: Mode, mut edit: impl FnMut(&mut ArchiveManifest) -> Result<()>) -> Result<()> {
         // Each attempt reads only the new restore points and lists no objects again, so that it fits between two commits of
         // a busy writer.
         let (mut ledger, mut previous, mut lost) =
@@ -109,6 +132,10 @@ impl Archive {
             draft.history.points.retain(|point| !lost.contains(&point.sequence));
             Ok((stored, ledger.clone(), draft))
         };
+        if mode == Mode::Check {
+            return prepare().map(drop);
+        }
+
         let (mut head, mut attempts) = (Head::for_removal(self.bucket.clone()), 1);
         loop {
             let started = Instant::now();

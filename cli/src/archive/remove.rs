@@ -75,6 +75,8 @@ pub(super) fn remove(args: &RemoveArgs, json: bool) -> Result<bool> {
     super::print_topics(&topics, json)?;
     if args.write {
         topics.iter().try_for_each(|topic| archive.remove_topic(&topic.id, args.force))?;
+    } else {
+        archive.check_removal(None)?;
     }
     if !contents.grace_period.is_zero() {
         let grace = time::format_age(time::to_millis(contents.grace_period));
@@ -99,6 +101,8 @@ pub(super) fn expire(args: &ExpireArgs, json: bool) -> Result<bool> {
             .as_ref()
             .map_or_else(|| archive.expire_history(), |topic| archive.expire_topic_history(topic))?;
         bytes = bytes.saturating_sub(archive.contents()?.history_bytes);
+    } else {
+        archive.check_removal(args.topic.as_deref())?;
     }
     let points = ui::count(contents.restore_points.len() as u64, "restore point");
     let what = match &args.topic {

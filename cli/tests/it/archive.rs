@@ -177,6 +177,23 @@ fn every_command_names_lost_records_and_exits_with_1() {
     assert_eq!((&rows.last().unwrap()["complete"], f.count("../s/events-0")), (&json!(false), 10));
 }
 
+/// Returns the error of an `archive` command, which must be the same in a dry run.
+fn fails_with_and_without_write(f: &Fixture, command: &str) -> String {
+    let [dry, real] = [&[][..], &["--write"]].map(|write| {
+        let args = Vec::from_iter(["archive"].into_iter().chain(command.split(' ')).chain(write.iter().copied()));
+        crate::run::kseg_in(&f.path(""), &args, b"")
+    });
+    assert!(!dry.status.success());
+    assert_eq!(dry, real);
+    String::from_utf8(dry.stderr).unwrap()
+}
+
+#[test]
+fn a_dry_run_of_expire_refuses_an_unknown_topic() {
+    let (f, url) = pushed();
+    assert_has(&fails_with_and_without_write(&f, &format!("expire {url} --topic evnts")), "no state");
+}
+
 #[test]
 fn every_reader_fails_if_a_finished_push_has_lost_its_manifests() {
     let (f, url) = pushed();
@@ -191,6 +208,9 @@ fn every_reader_fails_if_a_finished_push_has_lost_its_manifests() {
     assert_has(&f.run(&format!("archive verify {url}"), "", 1).out, "manifests/");
     assert_has(&f.run(&format!("cat {url}/events-0"), "", 1).err, "no usable manifest");
     assert_has(&f.ok(&format!("archive ls {url}")).err, "lacks the latest uploads");
+    for command in [format!("expire {url}"), format!("remove {url} events --force")] {
+        assert_has(&fails_with_and_without_write(&f, &command), "upload first");
+    }
     if cfg!(feature = "forward") {
         let cluster = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let forward = format!("forward {url} --bootstrap-server {} --dry-run", cluster.local_addr().unwrap());
