@@ -77,6 +77,17 @@ fn check(Property { key, value, line, .. }: &Property) -> Result<(), String> {
     })
 }
 
+/// Fails if an unfinished JAAS value ends at a backslash that was meant to continue the line.
+fn check_continuation(Property { key, raw_value, line, .. }: &Property) -> Result<(), String> {
+    let is_unfinished = |before: &str| !before.trim_end().ends_with(';');
+    if raw_value.ends_with([' ', '\t']) && raw_value.trim_end().strip_suffix('\\').is_some_and(is_unfinished) {
+        return Err(format!(
+            "line {line}: {key}: a space or tab follows a backslash, so the value does not continue on the next line; remove the space or tab"
+        ));
+    }
+    Ok(())
+}
+
 /// Returns librdkafka's settings for the login in a `sasl.jaas.config`.
 fn login(entry: &Property) -> Result<Vec<(String, String)>, String> {
     let invalid = |cause| format!("line {}: sasl.jaas.config: {cause}", entry.line);
@@ -97,6 +108,8 @@ fn translate(entries: Vec<Property>) -> Result<BTreeMap<String, String>, String>
     {
         "none".clone_into(&mut algorithm.value);
     }
+    // This comes first, because the lines after a broken continuation are not valid entries.
+    entries.get("sasl.jaas.config").map_or(Ok(()), check_continuation)?;
     entries.values().try_for_each(check)?;
 
     let jaas = entries.remove("sasl.jaas.config");
@@ -112,7 +125,8 @@ fn translate(entries: Vec<Property>) -> Result<BTreeMap<String, String>, String>
         settings.extend(login(&jaas)?);
         if !settings.contains_key("sasl.password") {
             return Err(format!(
-                "line {}: sasl.jaas.config has no password outside comments; for other logins, use --token-command or librdkafka's settings",
+                "line {}: sasl.jaas.config has no password; check for a comment or a missing backslash at the end of a line. \
+                 For other logins, use --token-command or librdkafka's settings",
                 jaas.line
             ));
         }
@@ -218,6 +232,9 @@ mod tests {
             (r#"password="sword\fish";"#, "backslash"),
             (r#"password="sword\\fish";"#, "backslash"),
             (r#"password="sword\ufish";"#, "backslash"),
+            ("\\ \n username=\"app\" \\\n password=\"swordfish\";", "follows a backslash"),
+            ("\\\n username=\"app\" \\\t\r\n password=\"swordfish\";", "follows a backslash"),
+            ("\n password=\"swordfish\";", "missing backslash"),
             ("password=sword/fish;", "in quotes"),
             ("password=swordfish==;", "in quotes"),
             (r#"password="sword"fish";"#, "not closed"),
