@@ -213,6 +213,10 @@ fn refuse_other_unit(timestamp: Option<Timestamp>) -> Result<(), LineError> {
 
 /// Returns the error for a line that is not a JSON object.
 fn not_an_object(line: &[u8], error: &serde_json::Error) -> LineError {
+    if line.contains(&0) {
+        return LineError(format!("invalid JSON: {}", Warning::Nul));
+    }
+
     // serde_json would quote a string of any length.
     let cause = if error.is_data() { "not an object".to_owned() } else { describe(error) };
     LineError(format!(

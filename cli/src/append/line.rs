@@ -71,7 +71,10 @@ pub(super) fn trim<'l>(
         return Some(line);
     }
     let content = line.strip_suffix(b"\r").unwrap_or(line);
-    if first && content.contains(&b'\r') {
+    // The advice about line ends would be wrong for UTF-16.
+    if content.contains(&0) {
+        warnings.raise(Warning::Nul);
+    } else if first && content.contains(&b'\r') {
         warnings.raise(Warning::BareCr);
     } else if content.len() < line.len() && !args.strip_cr {
         warnings.raise(Warning::Crlf);

@@ -1,7 +1,7 @@
 //! Warnings about valid input that is probably not what the user intended.
 //!
-//! - Keys and values are stored byte for byte, with a warning for CRLF, CR line ends, a byte order mark, and quoted
-//!   fields after a quoted timestamp.
+//! - Keys and values are stored byte for byte, with a warning for CRLF, CR line ends, a byte order mark, NUL bytes,
+//!   and quoted fields after a quoted timestamp.
 //! - A timestamp may have been rounded if its digits end before the seconds, as in `1.72809E+12`.
 
 use std::{fmt, mem};
@@ -11,6 +11,7 @@ pub(super) enum Warning {
     Crlf,
     BareCr,
     ByteOrderMark,
+    Nul,
     Quotes,
     NoTimeField,
     TimeUnit,
@@ -23,6 +24,7 @@ impl fmt::Display for Warning {
             Self::Crlf => "the line ends with CRLF, and the CR is stored in the value; pass --strip-cr to remove it",
             Self::BareCr => r"a carriage return (CR) alone does not end a line; convert CR line ends with: tr '\r' '\n'",
             Self::ByteOrderMark => "a byte order mark is stored in the record; pass --strip-bom to remove it, and to convert UTF-16 to UTF-8",
+            Self::Nul => "the line has a NUL byte; if the input is UTF-16, convert it first, as with: iconv -f UTF-16LE -t UTF-8",
             Self::Quotes => "the quotes around keys and values are stored in the record; export the file without them",
             Self::NoTimeField => "no \"ts\" or \"timestamp\" field; such records are stored without a timestamp",
             Self::TimeUnit => "the timestamp is read as milliseconds, but looks like another unit; this affects retention",

@@ -229,6 +229,22 @@ fn a_byte_order_mark_selects_the_encoding_of_text() {
 }
 
 #[test]
+fn utf16_without_a_byte_order_mark_is_named_as_the_cause() {
+    for (format, text, code) in
+        [("lines", "one\ntwo\n", 0), ("lines", "one\r\ntwo\r\n", 0), ("json", "{\"value\":1}\n", 1)]
+    {
+        for encode in [u16::to_le_bytes, u16::to_be_bytes] {
+            let (f, input) = (Fixture::new(), Vec::from_iter(text.encode_utf16().flat_map(encode)));
+            let output = kseg_in(&f.path(""), &["append", "d/t-0", "-q", "--format", format], &input);
+
+            let message = String::from_utf8_lossy(&output.stderr);
+            assert_eq!((output.status.code(), message.lines().count()), (Some(code), 1), "{message}");
+            assert_has(&message, "NUL byte; if the input is UTF-16");
+        }
+    }
+}
+
+#[test]
 fn plain_lines_keep_bytes_that_look_like_a_byte_order_mark() {
     let (f, input) = (Fixture::new(), b"\xff\xfe\0\xd8\n");
     let output = kseg_in(&f.path(""), &["append", "d/t-0"], input);
