@@ -98,7 +98,8 @@ pub fn has_ambiguous_separator(number: &str) -> bool {
         (1..=3).contains(&whole.len()) && !whole.starts_with('0') && fraction.len() == 3
     };
     let number = number.trim();
-    number.contains(|c: char| c == ',' || c.is_whitespace()) || number.split_once('.').is_some_and(is_thousands)
+    number.contains(|c: char| c == ',' || c.is_whitespace())
+        || number.split_once('.').is_some_and(is_thousands)
 }
 
 #[cfg(all(test, not(loom)))]

@@ -176,7 +176,7 @@ fn a_closed_pipe_ends_the_run_quietly() {
 #[test]
 fn bad_flags_fail_with_the_cause() {
     let dir = tempfile::tempdir().unwrap();
-    let cases: [(&[&str], &str); 27] = [
+    let cases: [(&[&str], &str); 30] = [
         (&["--stream-rate", "0"], "MiB per second"),
         (&["--stream-rate", "5", "--sync", "always"], "mixed"),
         (&["--soak", "60"], "the unit is missing"),
@@ -206,6 +206,7 @@ fn bad_flags_fail_with_the_cause() {
         (&["--rate", "10B/s"], "in batches of 16"),
         (&["--partitions", "1,000"], "such as 100"),
         (&["--dir", "not/there"], "not/there"),
+        (&["--dir", "x\x1b[31m\ny"], r"x\x1b[31m\ny"),
     ];
     for (arguments, word) in cases {
         let output = bench(arguments, dir.path());

@@ -80,7 +80,8 @@ fn check(Property { key, value, line, .. }: &Property) -> Result<(), String> {
 /// Fails if an unfinished JAAS value ends at a backslash that was meant to continue the line.
 fn check_continuation(Property { key, raw_value, line, .. }: &Property) -> Result<(), String> {
     let is_unfinished = |before: &str| !before.trim_end().ends_with(';');
-    if raw_value.ends_with([' ', '\t']) && raw_value.trim_end().strip_suffix('\\').is_some_and(is_unfinished) {
+    if raw_value.ends_with([' ', '\t']) && raw_value.trim_end().strip_suffix('\\').is_some_and(is_unfinished)
+    {
         return Err(format!(
             "line {line}: {key}: a space or tab follows a backslash, so the value does not continue on the next line; remove the space or tab"
         ));

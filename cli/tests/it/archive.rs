@@ -180,7 +180,8 @@ fn every_command_names_lost_records_and_exits_with_1() {
 /// Returns the error of an `archive` command, which must be the same in a dry run.
 fn fails_with_and_without_write(f: &Fixture, command: &str) -> String {
     let [dry, real] = [&[][..], &["--write"]].map(|write| {
-        let args = Vec::from_iter(["archive"].into_iter().chain(command.split(' ')).chain(write.iter().copied()));
+        let args =
+            Vec::from_iter(["archive"].into_iter().chain(command.split(' ')).chain(write.iter().copied()));
         crate::run::kseg_in(&f.path(""), &args, b"")
     });
     assert!(!dry.status.success());

@@ -295,7 +295,7 @@ mod tests {
             ("uring,entries=4294967296", "whole number"),
             ("std,zeroed=4194304k", "from 4k to 1024m"),
             ("std,zeroed=2g", "from 4k to 1024m"),
-            ("std,zeroed=8.192", "zeroed: the comma or point"),
+            ("std,zeroed=8.192", "zeroed: the comma, point or space"),
             ("std,index=on", "index must be mmap or cache"),
             ("memory,index=mmap", "index requires"),
             ("std,dsync=yes", "dsync must be on or off"),
