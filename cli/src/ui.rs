@@ -1,6 +1,5 @@
 //! Terminal output: escaping, colour, sizes, tables and progress bars.
 
-use std::fmt::Write as _;
 use std::io::Write as _;
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
