@@ -176,12 +176,14 @@ fn a_closed_pipe_ends_the_run_quietly() {
 #[test]
 fn bad_flags_fail_with_the_cause() {
     let dir = tempfile::tempdir().unwrap();
-    let cases: [(&[&str], &str); 27] = [
+    let cases: [(&[&str], &str); 30] = [
         (&["--stream-rate", "0"], "MiB per second"),
         (&["--stream-rate", "5", "--sync", "always"], "mixed"),
         (&["--soak", "60"], "the unit is missing"),
         (&["--batch-size", "4.096"], "thousands"),
-        (&["--batch-size", "4\rx"], "'4\u{fffd}x'"),
+        (&["--batch-size", "x\x1b[31m\ny"], r"'x\x1b[31m\ny'"),
+        (&["--sync", "x\x1b[31m\ny"], r"'x\x1b[31m\ny'"),
+        (&["--render", "x\x1b[31m\ny"], r"x\x1b[31m\ny"),
         (&["--soak", "0"], "100ms"),
         (&["--soak", "1s", "--quick"], "--quick"),
         (&["--quick", "--full"], "--full"),
@@ -204,6 +206,7 @@ fn bad_flags_fail_with_the_cause() {
         (&["--rate", "10B/s"], "in batches of 16"),
         (&["--partitions", "1,000"], "such as 100"),
         (&["--dir", "not/there"], "not/there"),
+        (&["--dir", "x\x1b[31m\ny"], r"x\x1b[31m\ny"),
     ];
     for (arguments, word) in cases {
         let output = bench(arguments, dir.path());
