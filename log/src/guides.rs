@@ -36,6 +36,7 @@ pub mod recovery {}
 #[doc = "[archive]: #file 'docs/archive.md in the repository'"]
 #[doc = "[cli#a-brokers-directory]: #file 'docs/cli.md in the repository'"]
 #[doc = "[cli#memory-and-limits]: #file 'docs/cli.md in the repository'"]
+#[doc = "[cli#sizes-and-durations]: #file 'docs/cli.md in the repository'"]
 #[doc = "[cli#times]: #file 'docs/cli.md in the repository'"]
 #[doc = "[lost-files#limits]: #file 'docs/lost-files.md in the repository'"]
 #[doc = "[recovery]: crate::guides::recovery"]
