@@ -549,7 +549,7 @@ fn a_hanging_transaction_behind_that_of_another_producer_is_repaired() {
 }
 
 #[test]
-fn a_transaction_of_another_producer_without_records_is_not_taken_for_ours() {
+fn another_producers_deleted_transaction_is_not_taken_for_ours() {
     for restarts in [false, true] {
         let mut case = Case::new(|_| {});
         open_other_transaction(&case.cluster, "t", 5 * MINUTE);

@@ -32,7 +32,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "io-backends/src",
-        "guides, custom > testing > spec > engine > group > append > file_name, persist, slot_file > backend > os > ticket > op > append_plan, align > error > sync, units",
+        "guides, custom > testing > spec > engine > group > append > file_name, persist, slot_file > backend > os > ticket > op > append_plan, align > error > escape, sync, units",
     ),
 ];
 

@@ -365,7 +365,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn producers_are_read_past_tagged_fields_and_a_changed_reply_causes_no_panic() {
+    fn tagged_fields_are_skipped_and_a_changed_reply_causes_no_panic() {
         let producer = |id: i64, start: i64| {
             [&id.to_be_bytes()[..], &[0; 20], &start.to_be_bytes(), &[1, 5, 1, 9]].concat()
         };
