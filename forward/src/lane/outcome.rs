@@ -30,8 +30,7 @@ impl Lane {
         let in_doubt = HaltKind::InDoubt { can_skip: false };
         match outcome {
             Ok(Outcome::Committed) => {
-                self.committed.is_unsure = false;
-                self.stage = Stage::Unstored;
+                self.end_doubt();
                 self.end_stall();
                 return Ok(self.update_visibility());
             }
@@ -44,6 +43,13 @@ impl Lane {
             Err(NoAnswer::Failed(cause)) => self.halt(HaltKind::Stalled, &format!("{UNREADABLE}: {cause}")),
         }
         Ok(0)
+    }
+
+    /// Notes that the last records are committed. The next commit stores that.
+    pub(crate) fn end_doubt(&mut self) {
+        self.committed.is_unsure = false;
+        self.pending.is_unsure = false;
+        self.stage = Stage::Unstored;
     }
 
     /// Returns to the progress from before the last commit.

@@ -2,7 +2,7 @@
 //!
 //! A hanging transaction gets the marker that the progress implies: a commit if it has records that count as sent, and
 //! otherwise an abort. No record is sent for that. An interrupted commit ends as an abort, so the progress is first marked
-//! as unsure, and the marker is read back afterwards.
+//! as unsure. After an interruption, the marker is read back.
 
 use std::time::Duration;
 

@@ -599,9 +599,14 @@ fn a_stable_offset_below_the_log_start_delays_only_its_partition() {
 fn a_hanging_transaction_is_ended_however_many_of_its_records_are_deleted() {
     // The transaction has the offsets 11 to 20, and two records of another producer follow it.
     for log_start in 11..=23 {
-        for (end, has_more) in [(End::Commit, false), (End::Commit, true), (End::Abort, false)] {
+        for (place, end, has_more) in [
+            (Place::Records, End::Commit, false),
+            (Place::Records, End::Commit, true),
+            (Place::Records, End::Abort, false),
+            (Place::Both, End::Commit, false),
+        ] {
             let mut case = Case::new(|_| {});
-            case.hang(Place::Records, end);
+            case.hang(place, end);
             for _ in 21..log_start {
                 case.cluster.borrow_mut().append(
                     None,
@@ -616,7 +621,7 @@ fn a_hanging_transaction_is_ended_however_many_of_its_records_are_deleted() {
             }
 
             assert_eq!(case.restart(), Ok(()));
-            case.assert_exact((log_start, end, has_more));
+            case.assert_exact((log_start, place, end, has_more));
         }
     }
 }

@@ -95,18 +95,23 @@ impl Worker {
         });
 
         let partitions = Vec::from_iter(numbers.iter().map(|&number| self.lanes[number].index));
-        self.write_markers(&topic, &partitions, marker)
+        if self.write_markers(&topic, &partitions, marker)? && marker == Marker::Commit {
+            for number in numbers {
+                self.lanes[number].end_doubt();
+            }
+        }
+        Ok(())
     }
 
-    /// Writes markers, and warns about the repair or its refusal.
+    /// Writes markers, and warns about the repair or its refusal. Returns whether the coordinator has confirmed them.
     pub(super) fn write_markers(
         &mut self,
         topic: &str,
         partitions: &[u32],
         marker: Marker,
-    ) -> Result<(), Stop> {
+    ) -> Result<bool, Stop> {
         if partitions.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         let action = if marker == Marker::Commit { "committing" } else { "aborting" };
         for partition in partitions {
@@ -114,9 +119,10 @@ impl Worker {
                 .warn(format!("{topic}-{partition}: {action} a transaction that the cluster has left open"));
         }
 
-        if let Err(cause) = self.client.write_markers(topic, partitions, marker)? {
+        let answer = self.client.write_markers(topic, partitions, marker)?;
+        if let Err(cause) = &answer {
             self.shared.warn(format!("{topic}: cannot end the open transaction yet: {cause}"));
         }
-        Ok(())
+        Ok(answer.is_ok())
     }
 }

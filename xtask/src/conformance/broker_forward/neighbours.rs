@@ -23,6 +23,8 @@ use crate::Outcome;
 const GROUP: usize = 10;
 const RESTARTS: usize = 3;
 const ACTIONS: usize = 12;
+/// The time that most forwarders get for their repairs. A stop for lack of a marker leaves little to check.
+const HEAD_START: Duration = Duration::from_secs(8);
 
 const PROPERTIES: &str = "controller.quorum.election.timeout.ms=200\nauto.create.topics.enable=false\n\
                           log.initial.task.delay.ms=100\nlog.retention.check.interval.ms=200\nlog.cleaner.backoff.ms=200\n\
@@ -70,6 +72,9 @@ fn run_group(kseg: &Path, folder: &Path, seeds: &[u64], tally: &mut Tally) -> Re
         histories.iter_mut().try_for_each(|history| history.skip_markers(&home.join("data")))?;
         broker.start()?;
         java = connect(&broker)?;
+
+        histories.iter_mut().try_for_each(History::resume)?;
+        sleep(HEAD_START);
     }
     act(&mut histories, &mut java)?;
 

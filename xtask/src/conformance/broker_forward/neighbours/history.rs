@@ -326,6 +326,11 @@ impl History {
         Ok(())
     }
 
+    /// Starts the forwarder after a restart of the broker, unless other clients are to come first.
+    pub(super) fn resume(&mut self) -> Outcome {
+        if self.random.u8(..3) > 0 { self.follow() } else { Ok(()) }
+    }
+
     /// Ends the other producer's transaction, and starts a forwarder that must finish.
     pub(super) fn start_last_run(&mut self, java: &mut Oracle) -> Outcome {
         if mem::replace(&mut self.other, Other::Stopped) != Other::Idle {
