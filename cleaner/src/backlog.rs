@@ -27,6 +27,7 @@ use kseg_log::{Log, TopicPartition};
 use crate::dirty::Rules;
 use crate::error::Result;
 use crate::round::Pace;
+use crate::space::free_space_for_writers;
 use crate::sync::{Instant, Mutex};
 
 const ROOM_MIN: u64 = 384 << 20;
@@ -44,7 +45,7 @@ pub struct Backlog {
     /// The size of the logs when they began to wait.
     size: u64,
     appended: u64,
-    /// The free disk space, if it is known.
+    /// The free disk space that writers may use, if it is known.
     free: Option<u64>,
 }
 
@@ -82,7 +83,7 @@ impl Backlog {
 impl fmt::Display for Backlog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes were appended while {} bytes waited for compaction", self.appended, self.size)?;
-        self.free.map_or(Ok(()), |free| write!(f, ", and the disk has {free} bytes free"))
+        self.free.map_or(Ok(()), |free| write!(f, ", and the disk has {free} bytes free for appends"))
     }
 }
 
@@ -102,17 +103,12 @@ impl Mark {
 
     /// Returns the backlog of `log` alone.
     pub(crate) fn measure(&self, log: &Log) -> Backlog {
-        Backlog { size: self.size, appended: self.appended(log), free: free_space(log) }
+        Backlog { size: self.size, appended: self.appended(log), free: free_space_for_writers(log) }
     }
 
     fn appended(&self, log: &Log) -> u64 {
         log.size_from(self.active).saturating_sub(self.active_size)
     }
-}
-
-/// Returns the free space on the disk of `log`, if it is known.
-pub(crate) fn free_space(log: &Log) -> Option<u64> {
-    log.backend().names().available_space(log.dir())
 }
 
 /// The latest measurement, which is repeated after [`SAMPLE_INTERVAL`].
@@ -265,7 +261,7 @@ impl Waiting {
 
             // The fullest of the data directories counts.
             if dirs.insert(log.dir().parent().map(Path::to_owned)) {
-                backlog.free = [backlog.free, free_space(&log)].into_iter().flatten().min();
+                backlog.free = [backlog.free, free_space_for_writers(&log)].into_iter().flatten().min();
             }
         }
         backlog

@@ -65,15 +65,6 @@ impl Default for Rules {
     }
 }
 
-impl Rules {
-    /// Returns the rules for a disk that has less free space than its logs have dirty bytes. A ratio of 1 still means never.
-    #[doc(hidden)]
-    pub fn when_short_of_space(self) -> Rules {
-        let ratio = self.min_cleanable_dirty_ratio;
-        Rules { min_cleanable_dirty_ratio: if ratio < 1.0 { ratio / 8.0 } else { ratio }, ..self }
-    }
-}
-
 /// The start of the dirty section, and whether the checkpoint needs correcting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(clippy::exhaustive_structs, reason = "callers destructure it")]

@@ -51,6 +51,7 @@ mod options;
 mod reader;
 mod round;
 mod select;
+mod space;
 mod states;
 mod stats;
 mod status;
@@ -62,6 +63,8 @@ mod tombstones;
 mod transactions;
 mod writer;
 
+#[doc(hidden)]
+pub use crate::space::Space;
 #[doc(hidden)]
 pub use backlog::{Backlog, Waiting};
 pub use error::{Error, Result};

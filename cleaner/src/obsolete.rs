@@ -8,11 +8,11 @@ use kseg_format::Offset;
 use kseg_log::Log;
 use kseg_log::cleanup::{Rewrite, SealedSegment};
 
-use crate::backlog::free_space;
 use crate::error::Result;
 use crate::gapless::Gapless;
 use crate::offset_map::OffsetMap;
 use crate::round::RoundContext;
+use crate::space::free_space;
 use crate::stats::RoundStats;
 
 /// A segment that is wholly in the offset map: each record has a key, and none belongs to a transaction.

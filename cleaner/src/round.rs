@@ -12,10 +12,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use kseg_format::{BatchFilter, Offset, Timestamp};
 use kseg_io_backends::as_background;
 use kseg_log::cleanup::{Rewrite, SealedSegment};
-use kseg_log::store_api::is_permission_denied;
+use kseg_log::store_api::{SEGMENTS_PER_FREE_SPACE, is_permission_denied};
 use kseg_log::{Isolation, Log};
 
-use crate::backlog::{Backlog, Mark, Sample, Urgent, free_space};
+use crate::backlog::{Backlog, Mark, Sample, Urgent};
 use crate::build_map::{Keys, MapRequest, build_map};
 use crate::dirty::Sections;
 use crate::error::{Error, Result};
@@ -24,6 +24,7 @@ use crate::obsolete::{self, MappedSegments};
 use crate::offset_map::OffsetMap;
 use crate::options::CleanerOptions;
 use crate::reader::ChunkStream;
+use crate::space::free_space;
 use crate::stats::RoundStats;
 use crate::sync::{Instant, scope};
 use crate::tombstones::EarlierTombstones;
@@ -491,13 +492,14 @@ fn facts(log: &Log, segments: &[SealedSegment]) -> Result<Vec<GroupFacts>> {
     facts.collect()
 }
 
-/// Returns the limits of a group. It frees nothing until its copy is complete, so it takes at most half of the free space.
+/// Returns the limits of a group. It frees nothing until its copy is complete, and writers must leave the space to
+/// copy its result, so it takes only a part of the free space.
 fn limits(log: &Log, bound: Offset) -> GroupLimits {
     let config = log.config();
     let segment_size = u64::try_from(config.segment_size_max()).unwrap_or(0);
 
     GroupLimits {
-        size: free_space(log).map_or(segment_size, |free| segment_size.min(free / 2)),
+        size: free_space(log).map_or(segment_size, |free| segment_size.min(free / SEGMENTS_PER_FREE_SPACE)),
         index_size: u64::try_from(config.segment_index_bytes).unwrap_or(0),
         first_uncleanable: bound,
     }

@@ -12,8 +12,8 @@ use kseg_io_backends::{as_background, set_urgency, urgency};
 use kseg_log::cleanup::{Rewrite, SealedSegment};
 use kseg_log::{Finished, Replacement};
 
-use crate::backlog::free_space;
 use crate::error::{Error, Result};
+use crate::space::free_space;
 use crate::sync::{Receiver, Scope, Sender, bounded};
 
 /// The capacity of the command queue. A command holds at most about one chunk.
@@ -156,8 +156,11 @@ impl<'l> Writer<'l> {
         }
 
         // The next copy may need that space.
-        freed > 0
-            && free_space(self.rewrite.log()).is_some_and(|free| free < 2 * self.swap_bytes.min(FREED_MAX))
+        let log = self.rewrite.log();
+        let is_short = |free: u64| {
+            free / 2 < log.compaction_space() || (freed > 0 && free / 2 < self.swap_bytes.min(FREED_MAX))
+        };
+        free_space(log).is_some_and(is_short)
     }
 
     fn swap_in(&mut self) -> Result<()> {

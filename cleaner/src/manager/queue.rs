@@ -9,10 +9,10 @@ use kseg_format::{Offset, Timestamp};
 use kseg_log::{Log, TopicPartition};
 
 use super::{Job, ManagedLog, Manager, Shared};
-use crate::backlog::free_space;
 use crate::dirty::{Reset, Rules, Sections};
 use crate::error::{Error, Result};
 use crate::select::select;
+use crate::space::Space;
 use crate::states::PartitionState;
 use crate::sync::MutexGuard;
 
@@ -27,36 +27,19 @@ struct Candidate {
 /// The logs that a pass has left to compact, dirtiest first.
 pub(super) type Queue = VecDeque<(TopicPartition, Space)>;
 
-/// Whether the disk of a log could take its dirty bytes once more.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Space {
-    Enough,
-    /// The disk may fill before the log reaches its `min.cleanable.dirty.ratio`.
-    Short,
-}
-
 impl Candidate {
     fn is_eligible(&self, space: Space) -> bool {
-        match space {
-            Space::Enough => self.sections.is_eligible(&self.rules),
-            Space::Short => self.sections.is_eligible(&self.rules.when_short_of_space()),
-        }
+        self.sections.is_eligible(&self.rules.with_space(space))
     }
 }
 
 /// Returns the state of each data directory that has dirty logs.
 fn space_of_dirs(candidates: &[Candidate]) -> BTreeMap<&Path, Space> {
-    let mut dirty = BTreeMap::new();
-    for one in candidates.iter().filter(|one| one.is_eligible(Space::Short)) {
-        let (bytes, _) = dirty.entry(&*one.managed.dir).or_insert((0, &one.managed.log));
-        *bytes += one.sections.cleanable_bytes;
+    let mut dirty = BTreeMap::<_, Vec<_>>::new();
+    for one in candidates.iter().filter(|one| one.is_eligible(Space::Exhausted)) {
+        dirty.entry(&*one.managed.dir).or_default().push((&*one.managed.log, one.sections.cleanable_bytes));
     }
-
-    let space = |bytes, log| match free_space(log) {
-        Some(free) if free < bytes => Space::Short,
-        _ => Space::Enough,
-    };
-    dirty.into_iter().map(|(dir, (bytes, log))| (dir, space(bytes, log))).collect()
+    dirty.into_iter().map(|(dir, logs)| (dir, Space::of(logs))).collect()
 }
 
 impl Manager {

@@ -43,6 +43,7 @@ pub use crate::kafka::partition::batch_writer::{
 };
 pub use crate::kafka::partition::cleaner_checkpoint::with_cleaner_checkpoint;
 use crate::kafka::partition::flush_together::{Include, flush_together, sync_folders_together};
+pub use crate::kafka::partition::headroom::SEGMENTS_PER_FREE_SPACE;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::retention::RetentionReport;

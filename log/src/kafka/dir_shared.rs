@@ -24,6 +24,7 @@ use self::rolls::RecentRolls;
 use self::settings::DirSettings;
 use crate::embedded::hooks;
 use crate::error::Result;
+use crate::kafka::partition::headroom::Headroom;
 use crate::runtime::removals::Removals;
 use crate::sync::{AtomicI64, Mutex};
 
@@ -48,6 +49,8 @@ pub(crate) struct DirShared {
     pub(crate) anchor: DirAnchor,
     /// The deleted files of the directory and of all its logs.
     pub(crate) removals: Arc<Removals>,
+    /// The disk space that the logs leave for compaction.
+    pub(crate) headroom: Arc<Headroom>,
     pub(crate) health: DirHealth,
     pub(crate) settings: DirSettings,
     /// Set once the directory is open.
@@ -79,6 +82,7 @@ impl DirShared {
         DirShared {
             anchor,
             removals,
+            headroom: Arc::default(),
             health: DirHealth::new(dir, is_store),
             settings,
             checkpoints: Mutex::new(None),

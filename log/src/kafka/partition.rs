@@ -36,6 +36,7 @@ mod fence;
 mod flush_timer;
 pub(crate) mod flush_together;
 mod header_walk;
+pub(crate) mod headroom;
 mod lease;
 mod lost_file;
 pub(crate) mod marks;
@@ -176,6 +177,7 @@ pub(crate) struct Inner {
     /// Counts the changes of `flush.ms`, each of which ends the earlier timer. Relaxed: the scheduler orders it.
     flush_timer: AtomicU64,
     removals: Arc<Removals>,
+    headroom: headroom::Share,
     /// The number of deleted segments whose files wait for their delay. Relaxed: it only rises under `sealed`, which a close holds.
     pub(crate) delayed_removals: AtomicU64,
     /// The writer lock, held for every change to the log.
@@ -591,6 +593,9 @@ impl Log {
         let changes_flush_ms = config.flush_ms != self.inner.config().flush_ms;
         self.inner.set_config(config.without_unset());
         drop(settings);
+        if !self.inner.config().cleanup_policy.compact {
+            self.inner.headroom.release(&self.inner.partition);
+        }
 
         if changes_flush_ms {
             self.inner.start_flush_timer();

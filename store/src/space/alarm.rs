@@ -6,7 +6,7 @@ use kseg_log::Log;
 
 use crate::sync::{AtomicU64, OnceLock, Ordering};
 
-/// An alarm that rings once when half of the free disk space has been used.
+/// An alarm that rings once when half of the free disk space has been used, or when appends wait for compaction.
 #[derive(Default)]
 pub(crate) struct SpaceAlarm {
     /// The free bytes below which it rings, or 0 while it is off. Relaxed: it protects no other data.
@@ -36,7 +36,7 @@ impl SpaceAlarm {
         }
 
         let is_low = log.backend().names().available_space(log.dir()).is_some_and(|free| free < threshold);
-        if is_low && self.threshold.swap(0, Ordering::Relaxed) > 0 {
+        if (is_low || log.awaits_compaction()) && self.threshold.swap(0, Ordering::Relaxed) > 0 {
             ring();
         }
     }

@@ -106,7 +106,8 @@ impl TopicConfig {
     /// Stored batches count with their size on disk, and queued records with their size before compression.
     /// [`Partition::delete_before`](crate::Partition::delete_before) makes room as soon as it has deleted a whole batch.
     ///
-    /// Deleted records do not count, also after a crash or a restore.
+    /// Deleted records do not count, also after a crash or a restore. A [size limit](Self::retention_bytes) must leave room below
+    /// the cap: `max.message.bytes` or an eighth of the cap, whichever is less.
     pub fn max_bytes(mut self, bytes: u64) -> Self {
         let value = i64::try_from(bytes).ok().map(|bytes| bytes.to_string());
         self.changes.insert(LogConfig::STORE_MAX_BYTES.to_owned(), value);
@@ -215,6 +216,17 @@ impl TopicConfig {
                 "topic {topic}: a compacted topic cannot have max_bytes, because it could not accept the records \
                  that let compaction make room"
             )));
+        }
+        let sets_sizes =
+            [LogConfig::STORE_MAX_BYTES, "retention.bytes"].iter().any(|key| self.changes.contains_key(*key));
+        if let (true, Some(cap), Some(limit)) = (sets_sizes, cap(&settings), merged.retention_size_max()) {
+            let limit_max = cap - (cap / 8).min(merged.max_message_bytes.unsigned_abs().into());
+            if limit > limit_max {
+                return Err(Error::invalid(format!(
+                    "topic {topic}: retention_bytes of {limit} could not make room below max_bytes of {cap}; \
+                     set it to at most {limit_max}, or remove one of the two"
+                )));
+            }
         }
         Ok(settings)
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_cleaner::{Cleaner, Host, Manager, Rules, Sections};
+use kseg_cleaner::{Cleaner, Host, Manager, Rules, Sections, Space};
 use kseg_format::{Offset, Timestamp};
 use kseg_log::{Log, LogConfig, TopicPartition};
 
@@ -19,8 +19,8 @@ use crate::{Error, Result};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Need {
     None,
-    /// Only if the disk has less free space than such logs have dirty bytes. This one has the given number.
-    IfShortOfSpace(u64),
+    /// Only if the disk has little space. The log has this many cleanable bytes, which are enough from that state of the disk on.
+    IfShortOfSpace(u64, Space),
     Due,
 }
 
@@ -67,8 +67,9 @@ impl Needs {
             return Ok(Need::Due);
         }
 
-        let is_dirty = sections.is_eligible(&rules.when_short_of_space());
-        let need = if is_dirty { Need::IfShortOfSpace(sections.cleanable_bytes) } else { Need::None };
+        let states = [Space::Short, Space::Exhausted];
+        let state = states.into_iter().find(|&space| sections.is_eligible(&rules.with_space(space)));
+        let need = state.map_or(Need::None, |space| Need::IfShortOfSpace(sections.cleanable_bytes, space));
         let depends_on_time = sections.first_dirty.offset < active
             && (config.min_compaction_lag_ms > 0 || config.max_compaction_lag_ms < i64::MAX);
         if !depends_on_time {
@@ -79,17 +80,21 @@ impl Needs {
 }
 
 /// Returns whether logs with these needs call for a pass.
-pub(super) fn is_pass_due(catalog: &Catalog, needs: &[Need]) -> bool {
-    let mut dirty_bytes = 0;
-    for need in needs {
-        match need {
+pub(super) fn is_pass_due(needs: &[(Arc<Log>, Need)]) -> bool {
+    let mut dirty = Vec::new();
+    let mut enough = Space::Exhausted;
+    for (log, need) in needs {
+        match *need {
             Need::None => {}
-            Need::IfShortOfSpace(bytes) => dirty_bytes += bytes,
+            Need::IfShortOfSpace(bytes, space) => {
+                dirty.push((&**log, bytes));
+                enough = enough.min(space);
+            }
             Need::Due => return true,
         }
     }
 
-    dirty_bytes > 0 && catalog.available_space().is_some_and(|free| free < dirty_bytes)
+    Space::of(dirty) >= enough
 }
 
 /// The store's side of a pass.

@@ -310,9 +310,10 @@ impl Maintenance {
     ) -> Vec<(TopicPartition, Error)> {
         let Visit { maintained, mut failed } = self.visit_partitions(state, work, errors);
         let needs = self.find_needs(state, &maintained, &mut failed);
-        drop(maintained);
+        let is_due = compaction::is_pass_due(&needs);
+        drop((maintained, needs));
 
-        if compaction::is_pass_due(&self.catalog, &needs) {
+        if is_due {
             let started = Instant::now();
             match self.compact(state, work, &mut failed, errors) {
                 Ok(uncompacted) => failed.extend(uncompacted),
@@ -332,17 +333,17 @@ impl Maintenance {
         state: &mut State,
         queues: &[Arc<Queue>],
         failed: &mut Vec<(TopicPartition, Error)>,
-    ) -> Vec<Need> {
+    ) -> Vec<(Arc<Log>, Need)> {
         let mut needs = Vec::new();
         state.needs.forget_deleted(&self.catalog);
 
         for log in queues.iter().map(|queue| queue.log()) {
             match state.needs.of(&self.manager, log) {
-                Ok(Need::Due) => needs.push(Need::Due),
+                Ok(Need::Due) => needs.push((Arc::clone(log), Need::Due)),
                 Ok(need) => {
                     // Retention may have deleted the segments whose compaction failed.
                     self.manager.clear_uncleanable(log.partition());
-                    needs.push(need);
+                    needs.push((Arc::clone(log), need));
                 }
                 Err(error) if self.catalog.topic_of(log).is_some() => {
                     failed.push((log.partition().clone(), error))
@@ -456,6 +457,11 @@ impl Maintenance {
         drop(permit);
         self.catalog.free_space(log);
         shrunk?;
+
+        if let (Some(cap), false) = (queue.cap(), archived) {
+            let _permit = Permit::new();
+            oversized::trim_below_cap(log, cap)?;
+        }
 
         self.catalog.unless_disk_full(written.map_err(Into::into))
     }

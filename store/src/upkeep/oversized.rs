@@ -1,4 +1,7 @@
-//! Shrinking a segment that cannot be deleted whole: most of its records are deleted, or it far exceeds the size limit.
+//! Retention within a segment that cannot be deleted whole: most of its records are deleted, it far exceeds the size limit, or it
+//! keeps a partition at its cap.
+
+use std::ops::Range;
 
 use kseg_format::{Batches, Offset};
 use kseg_log::cleanup::SealedSegment;
@@ -39,7 +42,7 @@ pub(crate) fn shrink(log: &Log, apply_limit: bool) -> Result<()> {
     {
         return Ok(());
     }
-    let base = batch_at(log, &oldest, excess)?;
+    let base = batch_at(log, oldest.base_offset()..end, excess)?;
     if base <= oldest.base_offset() || (base <= start && deleted <= RECLAIM_BYTES) {
         return Ok(());
     }
@@ -48,17 +51,52 @@ pub(crate) fn shrink(log: &Log, apply_limit: bool) -> Result<()> {
     Ok(log.replace_segments(&[oldest], &[copy])?)
 }
 
-/// Returns the base offset of the last batch of the oldest segment that starts at or before the byte `position`.
-fn batch_at(log: &Log, oldest: &SealedSegment, position: u64) -> Result<Offset> {
-    let mut found = oldest.base_offset();
-    let (mut low, mut high) = (log.log_start_offset().get(), oldest.end_offset().get());
+/// Deletes the oldest batches if the records beyond the size limit take too much of the room below the `cap`.
+///
+/// Whole segments can keep a quarter more than the limit. Deleted records do not count towards the cap, so nothing is copied.
+pub(crate) fn trim_below_cap(log: &Log, cap: u64) -> Result<()> {
+    let config = log.config();
+    let Some(limit) =
+        config.retention_size_max().filter(|&limit| config.cleanup_policy.delete && limit < cap)
+    else {
+        return Ok(());
+    };
+    let room = ((cap - limit) / 2).max(config.max_message_bytes.unsigned_abs().into());
+    let kept_max = limit.max(cap.saturating_sub(room));
+    if log.size().saturating_sub(deleted_bytes(log)) <= kept_max {
+        return Ok(());
+    }
+
+    let (sealed, active) = log.sealed_segments()?;
+    let mut excess = log.size().saturating_sub(kept_max);
+    let mut offsets = active..log.high_watermark();
+    for segment in &sealed {
+        if excess <= segment.size() {
+            offsets = segment.base_offset()..segment.end_offset();
+            break;
+        }
+        excess -= segment.size();
+    }
+
+    // The batch with the last excess byte goes too.
+    let last = batch_at(log, offsets, excess.saturating_sub(1))?;
+    let fetch = log.read(last.max(log.log_start_offset()), 1, Isolation::HighWatermark, true)?;
+    let Some(region) = fetch.region else { return Ok(()) };
+    let bytes = region.to_bytes().map_err(Error::storage)?;
+    if let Some(Ok(batch)) = Batches::new(&bytes).next() {
+        log.delete_records_before_durable(batch.next_offset())?;
+    }
+    Ok(())
+}
+
+/// Returns the base offset of the last batch that starts at or before the byte `position` of the segment with these `offsets`.
+fn batch_at(log: &Log, offsets: Range<Offset>, position: u64) -> Result<Offset> {
+    let mut found = offsets.start;
+    let (mut low, mut high) = (log.log_start_offset().max(offsets.start).get(), offsets.end.get());
     while low < high {
         let middle = low + (high - low) / 2;
         let fetch = log.read(Offset::new(middle), 1, Isolation::LogEnd, true)?;
-        if fetch
-            .place
-            .is_some_and(|place| place.segment == oldest.base_offset() && place.position <= position)
-        {
+        if fetch.place.is_some_and(|place| place.segment == offsets.start && place.position <= position) {
             (found, low) = (fetch.offset, middle + 1);
         } else {
             high = middle;

@@ -36,7 +36,6 @@ mod waiters;
 use std::mem;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
-use std::task::Waker;
 
 use kseg_cleaner::Waiting;
 use kseg_log::repair::unattended::KnownDamage;
@@ -49,7 +48,7 @@ use self::batches::Batches;
 pub(crate) use self::committer::Committer;
 use self::health::Failures;
 pub use self::health::Health;
-use self::pause::Slowdown;
+use self::pause::{Pause, Slowdown};
 use self::room::RoomWaiters;
 use self::waiters::Waiters;
 use crate::error::{Error, Result};
@@ -149,8 +148,7 @@ struct State {
     /// The size from which the next commit goes to its segment. The committer sets it when it lists this queue.
     shared_bytes_max: usize,
     timer_armed: bool,
-    /// The appends that wait during a [`pause`].
-    paused: Option<Vec<Waker>>,
+    paused: Option<Pause>,
     slowdown: Option<Slowdown>,
     durable: bool,
     closed: bool,
@@ -334,6 +332,10 @@ impl Queue {
     /// Returns the approximate size of the records that wait for a commit.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.state.lock().batches.size
+    }
+
+    pub(crate) fn cap(&self) -> Option<u64> {
+        self.state.lock().cap
     }
 
     pub(crate) fn set_cap(&self, cap: Option<u64>) {

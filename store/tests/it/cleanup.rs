@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::executor::block_on;
 use kseg_io_backends::env::{self, Instant};
 use kseg_io_backends::{Call, Faulty, Loss, PowerLoss};
-use kseg_store::{Backend, Health, Partition, Record, Store, TopicConfig};
+use kseg_store::{Ack, Backend, ErrorKind, Health, Partition, Record, Store, TopicConfig};
 
 use crate::topics::{builder, eventually, first, memory, offsets, open, simulated};
 
@@ -207,8 +207,9 @@ fn writers_slow_down_while_compaction_is_late_and_the_health_says_why() {
 
         let usual = time_of(&table);
         assert_eq!(store.stats().state, Health::Healthy);
-        let times = [1024, 256, 64].map(|free_kib| {
-            backend.report_space(Some(free_kib << 10));
+        let times = [2048, 512, 128].map(|free_kib| {
+            // Compaction needs the rest for a segment.
+            backend.report_space(Some((1310 + free_kib) << 10));
             env::sleep(2 * INTERVAL);
             time_of(&table)
         });
@@ -227,6 +228,82 @@ fn writers_slow_down_while_compaction_is_late_and_the_health_says_why() {
         eventually(|| store.stats().state == Health::Healthy);
         store.close().unwrap();
     });
+}
+
+#[test]
+fn a_slowed_append_waits_at_most_a_second_next_to_other_writers() {
+    simulated(|| {
+        let (hold, backend) = Hold::new(is_copy);
+        let store = builder(backend.clone()).maintenance_interval(INTERVAL).open("/data").unwrap();
+        let table = first(&store, "table", compacted());
+        put(&table, 20, 4);
+        hold.wait();
+        put(&table, 200, 4);
+        // Without any space for appends, each pause has its longest time.
+        backend.report_space(Some(MIB));
+
+        let write = |table: Partition| {
+            let time_of_append = |_| {
+                let started = Instant::now();
+                table.append(Record::new([7; 10_000]).key("key")).and_then(Ack::wait).ok();
+                env::sleep(Duration::from_millis(1));
+                started.elapsed()
+            };
+            (0..40).map(time_of_append).max().unwrap()
+        };
+        let spawn = |table| env::spawn("writer", move || write(table)).unwrap();
+        let writers = Vec::from_iter((0..32).map(|_| spawn(table.clone())));
+        let slowest = writers.into_iter().map(|writer| writer.join().unwrap()).max().unwrap();
+        assert!((900..=1020).contains(&slowest.as_millis()), "{slowest:?}");
+
+        backend.report_space(None);
+        drop(hold);
+        store.close().unwrap();
+    });
+}
+
+#[test]
+fn all_writers_leave_the_space_that_compaction_needs() {
+    for topic in ["table", "events"] {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(disk.clone());
+        let table = first(&store, "table", TopicConfig::new().compacted(true));
+        let filler = first(&store, topic, TopicConfig::new());
+        disk.set_capacity(Some(disk.used_space() + 24 * MIB));
+
+        // Each segment keeps some records, so none can go without a copy.
+        let value = vec![7; 64 << 10];
+        let append = |partition: &Partition| {
+            let offset = partition.end_offset();
+            let key = if offset.is_multiple_of(4) { offset } else { 0 };
+            partition.append(Record::new(&value).key(key.to_string())).and_then(Ack::wait)
+        };
+        (0..100).for_each(|_| _ = append(&table).unwrap());
+        let refusal = std::iter::repeat_with(|| append(&filler)).find_map(Result::err).unwrap();
+        assert_eq!(refusal.kind(), ErrorKind::DiskFull);
+        assert!(refusal.to_string().contains("compaction needs the last"), "{refusal}");
+        filler.save_position("reader", 1).unwrap();
+
+        store.run_maintenance().unwrap();
+        assert!(store.take_background_errors().is_empty());
+        (0..16).for_each(|_| _ = append(&filler).unwrap());
+    }
+}
+
+#[test]
+fn a_refused_append_starts_compaction_at_any_dirty_ratio() {
+    let backend = Arc::new(Faulty::new(memory()));
+    let store = open(backend.clone());
+    let table = first(&store, "table", compacted());
+    put(&table, 256, 256);
+    store.run_maintenance().unwrap();
+    put(&table, 2, 256);
+
+    backend.report_space(Some(1400 << 10));
+    let refusal = table.append(Record::new(vec![7; 1_000_000]).key("large")).unwrap().wait().unwrap_err();
+    assert_eq!(refusal.kind(), ErrorKind::DiskFull);
+    store.run_maintenance().unwrap();
+    assert_eq!(offsets(&table).len(), 256);
 }
 
 /// Opens a store whose table has 8 MiB of live records, which are compacted, and 4 MiB of obsolete ones.
@@ -334,7 +411,7 @@ fn a_topic_that_becomes_dirty_during_the_round_of_another_slows_down() {
         put(&table, 20, 4);
         hold.wait();
 
-        backend.report_space(Some(256 << 10));
+        backend.report_space(Some(2 * MIB));
         eventually(|| {
             put(&hot, 16, 1);
             store.stats().last_error.is_some_and(|error| error.contains("hot-0: appends are slowed down"))

@@ -377,3 +377,31 @@ fn waiting_appends_continue_in_their_order() {
         assert_eq!([acks.1, acks.0].map(|ack| ack.unwrap().wait().unwrap()), [start, start + 1]);
     });
 }
+
+#[test]
+fn retention_makes_room_just_below_the_cap() {
+    for (limit, cap) in [(14 * MIB, 16 * MIB), (7 * MIB, 8 * MIB), (MIB / 2, MIB)] {
+        let config = TopicConfig::new().retention_bytes(limit).max_bytes(cap);
+        let (store, partition) = open(Arc::new(PowerLoss::new()), config).unwrap();
+
+        while partition.end_offset() < 2 * cap / 100_000 {
+            if let Err(error) = fill(&partition, 1, 100_000) {
+                assert_eq!(error.kind(), ErrorKind::PartitionFull);
+                store.run_maintenance().unwrap();
+
+                let kept = (partition.end_offset() - partition.start_offset()) * 100_000;
+                assert!(kept > limit - 110_000, "{kept} of {limit}");
+                fill(&partition, 1, 100_000).unwrap();
+            }
+        }
+    }
+}
+
+#[test]
+fn a_size_limit_without_room_below_the_cap_is_refused() {
+    for limit in [15 * MIB + 1, 16 * MIB, 32 * MIB] {
+        let config = TopicConfig::new().retention_bytes(limit).max_bytes(16 * MIB);
+        let error = open(Arc::new(PowerLoss::new()), config).unwrap_err().to_string();
+        assert!(error.contains("could not make room below max_bytes of 16777216"), "{error}");
+    }
+}

@@ -1,7 +1,8 @@
 //! The progress phase: the load continues on a disk of limited speed and size, and cleanup must keep up.
 //!
-//! A seed has three stages: the load, an idle time, and a full disk. A broken rule does not end it, so one fault hides no other.
+//! A seed has four stages: the load, an idle time, a full disk and a burst. A broken rule does not end it, so one fault hides no other.
 
+mod burst;
 mod device;
 mod full_disk;
 mod limits;
@@ -96,6 +97,7 @@ fn execute(plan: Plan) -> Vec<Violation> {
     let loaded = simulation::process(DESCRIPTOR_LIMIT, || run.load_and_idle());
     run.note(Rule::Errors, "open and close", loaded);
     run.note(Rule::FullDisk, "recover from a full disk", full_disk::check(&run));
+    run.note(Rule::FullDisk, "recover from a burst", burst::check(&run.plan));
 
     for panic in simulation::take_panics() {
         run.violate(Rule::NoPanicOrHang, panic);

@@ -104,6 +104,7 @@ impl<B: Buffered> JournalWrite<'_, '_, B> {
         if commit.route == CommitRoute::Journal {
             let plain = commit.plain();
             let deletion = commit.deletions.plain;
+            commit.claim_space(plain.clone())?;
             self.add_chunk(index, plain)?;
             self.add_deletion(index, deletion);
             return Ok(());
@@ -166,6 +167,9 @@ impl<B: Buffered> JournalWrite<'_, '_, B> {
             if self.commits[index].route != CommitRoute::Journal {
                 return Err(no_topic_id(self.commits[index].log).into());
             }
+            self.commits[index]
+                .claim_space(atomic.clone())
+                .map_err(|error| Abort { culprit: Some(index), error })?;
             self.add_chunk(index, atomic)?;
             self.add_deletion(index, deletion);
         }

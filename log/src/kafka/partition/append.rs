@@ -284,6 +284,10 @@ impl Log {
         }
         seen.durable = durable;
         batches.truncate(seen.valid_bytes);
+        // A marker lets compaction pass its transaction.
+        if origin == Origin::Client {
+            self.claim_space(batches.len())?;
+        }
 
         log.locked(|writer, deferred| {
             log.check_changeable(writer)?;
@@ -319,6 +323,8 @@ impl Log {
     ) -> Result<Appended> {
         let log = &self.inner;
         hooks::write_tail(log)?;
+        self.claim_space(size)?;
+
         log.locked(|writer, deferred| {
             if size as u64 > log.batch_size_max() {
                 log.check_sizes(&bytes[..size])?;

@@ -17,6 +17,7 @@ impl Log {
             if done.is_ok() {
                 self.inner.closed.store(true, Ordering::Release);
                 self.inner.wait_for_file_tasks();
+                self.inner.headroom.release(&self.inner.partition);
                 self.inner.settle_failed(&"the partition has moved to another data directory");
             }
             Ok(done)
@@ -133,6 +134,7 @@ impl Drop for Inner {
 impl Inner {
     /// Lets another writer open the folder.
     fn release_folder(&self) {
+        self.headroom.release(&self.partition);
         self.release_checkpoint();
         *self.folder_lock.lock() = None;
     }

@@ -525,6 +525,7 @@ impl Inner {
             pressure: shared.as_ref().map_or_else(Arc::default, |shared| shared.pressure.clone()),
             mode: mode.role,
             decompressed_limit: options.decompressed_bytes_max.unwrap_or(usize::MAX).min(i32::MAX as usize),
+            headroom: super::headroom::Share::new(shared.as_ref().map(|shared| &shared.headroom)),
             has_reserve: mode.surveyor.is_some(),
             shared,
             keeps_evidence,

@@ -99,9 +99,10 @@ impl<'l> Rewrite<'l> {
         if known.cuts == self.cuts { known.end } else { Offset::ZERO }
     }
 
-    /// Notes in memory that no record remains that a tombstone below `end` has deleted.
+    /// Notes in memory that no record remains that a tombstone below `end` has deleted. The round is then complete.
     pub fn set_compacted_end(&self, end: Offset) {
         self.log.inner.rewrites.lock().compacted = Compacted { end, cuts: self.cuts };
+        self.log.inner.headroom.release(self.log.partition());
     }
 
     /// Returns the highest end offset of the segments that this rewrite has replaced.

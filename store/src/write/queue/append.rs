@@ -10,6 +10,7 @@ use kseg_log::store_api::StoreLog;
 use kseg_log::{Clock, Offset, SystemClock};
 
 use super::batches::WholeBatch;
+use super::pause::Attempt;
 use super::waiters::register;
 use super::{Demand, Queue, State};
 use crate::error::{Error, Result};
@@ -24,20 +25,22 @@ const EARLY_START_PARTS: usize = 4;
 impl Queue {
     #[inline]
     pub(crate) fn append(self: &Arc<Self>, record: &Record<'_>) -> Result<Ack> {
+        let mut attempt = Attempt::First;
         loop {
-            match self.try_append(record)? {
+            match self.try_append(record, attempt)? {
                 Some(ack) => return Ok(ack),
-                None => block_on(self.space()),
+                None => attempt = block_on(self.space(attempt)),
             }
         }
     }
 
     pub(crate) async fn append_async(self: &Arc<Self>, record: &Record<'_>) -> Result<Ack> {
+        let mut attempt = Attempt::First;
         loop {
-            if let Some(ack) = self.try_append(record)? {
+            if let Some(ack) = self.try_append(record, attempt)? {
                 return Ok(ack);
             }
-            self.space().await;
+            attempt = self.space(attempt).await;
         }
     }
 
@@ -51,37 +54,40 @@ impl Queue {
         let whole = WholeBatch::new(batch, records)?;
         let (records, bytes) = (whole.len(), whole.size);
 
+        let mut attempt = Attempt::First;
         loop {
             {
                 let mut state = self.lock_open()?;
                 if let Some(conflict) = self.conflict(&mut state, expected) {
                     return Ok(conflict);
                 }
-                if self.admit(&mut state, bytes)? {
+                if self.admit(&mut state, bytes, attempt)? {
                     state.batches.push_whole(whole);
                     return Ok(self.join(&mut state, records, bytes));
                 }
             }
-            self.space().await;
+            attempt = self.space(attempt).await;
         }
     }
 
     /// Queues a position for the internal topic. It takes effect in memory when it is committed.
     pub(crate) async fn append_save(self: &Arc<Self>, save: Save) -> Result<Ack> {
+        let mut attempt = Attempt::First;
         loop {
             {
                 let record = save.record();
                 let mut state = self.lock_open()?;
-                if let Some(size) = self.try_buffer_save(&mut state, &record)? {
+                if let Some(size) = self.try_buffer_save(&mut state, &record, attempt)? {
                     return Ok(self.join_save(&mut state, save, size));
                 }
             }
-            self.space().await;
+            attempt = self.space(attempt).await;
         }
     }
 
     /// Queues the current position of `key` again. Returns `None` if that would undo an unfinished save.
     pub(crate) async fn repeat_save(self: &Arc<Self>, saved: &Arc<Saved>, key: &str) -> Result<Option<Ack>> {
+        let mut attempt = Attempt::First;
         loop {
             {
                 let mut state = self.lock_open()?;
@@ -93,19 +99,24 @@ impl Queue {
 
                 let position = saved.lock().as_ref().map_err(Error::clone)?.get(key).copied();
                 let save = Save::new(saved, key.to_owned(), position);
-                let size = self.try_buffer_save(&mut state, &save.record())?;
+                let size = self.try_buffer_save(&mut state, &save.record(), attempt)?;
                 if let Some(size) = size {
                     return Ok(Some(self.join_save(&mut state, save, size)));
                 }
             }
-            self.space().await;
+            attempt = self.space(attempt).await;
         }
     }
 
     /// Adds the record of a save to the next batch and returns its size, unless the queue is full.
-    fn try_buffer_save(self: &Arc<Self>, state: &mut State, record: &Record<'_>) -> Result<Option<usize>> {
+    fn try_buffer_save(
+        self: &Arc<Self>,
+        state: &mut State,
+        record: &Record<'_>,
+        attempt: Attempt,
+    ) -> Result<Option<usize>> {
         let size = record.size();
-        if !self.admit(state, size)? {
+        if !self.admit(state, size, attempt)? {
             return Ok(None);
         }
 
@@ -145,12 +156,12 @@ impl Queue {
 
     /// Queues a record, or returns `None` if the queue is full.
     #[inline(always)]
-    pub(super) fn try_append(self: &Arc<Self>, record: &Record<'_>) -> Result<Option<Ack>> {
+    pub(super) fn try_append(self: &Arc<Self>, record: &Record<'_>, attempt: Attempt) -> Result<Option<Ack>> {
         let time = record.timestamp_or(|| SystemClock.now_ms());
         let size = record.size();
 
         let mut state = self.lock_open()?;
-        if !self.admit(&mut state, size)? {
+        if !self.admit(&mut state, size, attempt)? {
             return Ok(None);
         }
         let size = state.batches.push(&self.log, &self.limits, (record, size), time)?;
@@ -180,11 +191,11 @@ impl Queue {
 
     /// Returns whether the queue can take `bytes` now. The caller must wait for [`space`](Self::space) otherwise.
     #[inline]
-    fn admit(&self, state: &mut State, bytes: usize) -> Result<bool> {
+    fn admit(&self, state: &mut State, bytes: usize, attempt: Attempt) -> Result<bool> {
         if state.cap.is_some() {
             self.check_cap(state, bytes)?;
         }
-        Ok(state.paused.is_none()
+        Ok(!state.is_paused(attempt)
             && self.has_space(state)
             && (state.next.atomic.is_none() || self.admit_atomic(state, bytes)))
     }
@@ -217,9 +228,9 @@ impl Queue {
         (state.batches.size < self.limits.queue_bytes && !is_full) || state.demand == Demand::Empty
     }
 
-    /// Waits until the queue has had space.
-    pub(super) async fn space(self: &Arc<Self>) {
-        self.resumed().await;
+    /// Waits until the queue has had space after a failed `attempt`. Returns the next one.
+    pub(super) async fn space(self: &Arc<Self>, attempt: Attempt) -> Attempt {
+        self.resumed(attempt).await;
 
         let mut full_commit = None;
         let mut slot = None;
@@ -235,6 +246,7 @@ impl Queue {
             Poll::Pending
         })
         .await;
+        Attempt::Later
     }
 
     /// Adds the last `records` queued records to the next commit.

@@ -14,6 +14,7 @@ use kseg_log::store_api::{SHARED_BYTES_MAX, StoreLog};
 use kseg_log::{Clock, LogConfig, Offset, SystemClock};
 
 use super::batches::{WholeBatch, batch_limit};
+use super::pause::Attempt;
 use super::{Committer, Queue, State};
 use crate::error::{Error, Result};
 use crate::write::ack::Ack;
@@ -179,16 +180,22 @@ impl Part {
 impl Committer {
     /// Queues `parts`, which must be in partition order. The `Ack` returns the first offset of `parts[lead]`.
     pub(crate) async fn submit(&self, mut parts: Vec<Part>, lead: usize) -> Result<Ack> {
+        let mut attempt = Attempt::First;
         loop {
-            match self.try_submit(&mut parts, lead)? {
+            match self.try_submit(&mut parts, lead, attempt)? {
                 Ok(ack) => return Ok(ack),
-                Err(full) => full.space().await,
+                Err(full) => attempt = full.space(attempt).await,
             }
         }
     }
 
     /// Queues `parts`, or returns a queue to wait for.
-    fn try_submit(&self, parts: &mut [Part], lead: usize) -> Result<Result<Ack, Arc<Queue>>> {
+    fn try_submit(
+        &self,
+        parts: &mut [Part],
+        lead: usize,
+        attempt: Attempt,
+    ) -> Result<Result<Ack, Arc<Queue>>> {
         parts.iter().try_for_each(Part::validate)?;
 
         let mut atomic_queues = self.atomic_queues.lock();
@@ -205,7 +212,7 @@ impl Committer {
         }
         // Positions and deletions can free space, so only records wait.
         let is_paused =
-            |part: &Part, state: &State| state.paused.is_some() && part.records > part.saves.len() as u64;
+            |part: &Part, state: &State| state.is_paused(attempt) && part.records > part.saves.len() as u64;
         if let Some((paused, _)) = parts.iter().zip(&states).find(|(part, state)| is_paused(part, state)) {
             return Ok(Err(Arc::clone(&paused.queue)));
         }

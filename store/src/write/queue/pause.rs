@@ -3,11 +3,13 @@
 //! | Appends wait | Until |
 //! |---|---|
 //! | While the disk is almost full and uploads to the archive are about to free space | That is no longer so |
-//! | In a compacted topic, while compaction is [late](kseg_cleaner::Backlog::is_late) | The earlier commits have taken their least time |
+//! | In a compacted topic, while compaction is [late](kseg_cleaner::Backlog::is_late) | The earlier commits have taken their least time, or for a second |
+//!
+//! An append waits for only one pause of the second kind, however many other writers start the next one.
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use super::waiters::register;
@@ -16,6 +18,31 @@ use crate::sync::{Instant, wake_all};
 
 /// The time between checks of whether a pause can end.
 const CHECK_MS: u64 = 10;
+/// The longest pause for compaction.
+const SLOWDOWN_MAX: Duration = Duration::from_millis(1000 - CHECK_MS);
+
+/// The time in which a queue takes no new appends.
+#[derive(Debug)]
+pub(super) struct Pause {
+    since: Instant,
+    awaits_uploads: bool,
+    waiting: Vec<Waker>,
+}
+
+/// An append's attempt to join the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Attempt {
+    First,
+    /// It has waited already, so no slowdown applies to it.
+    Later,
+}
+
+impl State {
+    #[inline]
+    pub(super) fn is_paused(&self, attempt: Attempt) -> bool {
+        self.paused.as_ref().is_some_and(|pause| pause.awaits_uploads || attempt == Attempt::First)
+    }
+}
 
 /// The slowdown of a queue while compaction is late.
 #[derive(Debug)]
@@ -35,7 +62,7 @@ impl Queue {
         let mut state = self.state.lock();
         let is_early = slow_down(&mut state, write_time);
         if (awaits_uploads || is_early) && state.paused.is_none() {
-            state.paused = Some(Vec::new());
+            state.paused = Some(Pause { since: Instant::now(), awaits_uploads, waiting: Vec::new() });
             self.check_pause_later();
         }
     }
@@ -76,22 +103,36 @@ impl Queue {
 
             let mut state = queue.state.lock();
             let is_early = is_late && state.slowdown.as_ref().is_some_and(|one| one.due > Instant::now());
-            if (awaits_uploads || is_early) && !state.closed {
+            let is_open = !state.closed;
+            let pause = state.paused.as_mut().expect("only this check ends a pause");
+            pause.awaits_uploads = awaits_uploads;
+            if is_open && (awaits_uploads || (is_early && pause.since.elapsed() < SLOWDOWN_MAX)) {
                 return queue.check_pause_later();
             }
-            let waiting = state.paused.take();
+
+            let waiting = std::mem::take(&mut pause.waiting);
+            state.paused = None;
             drop(state);
-            wake_all(waiting.unwrap_or_default());
+            wake_all(waiting);
         };
         self.timer.schedule("store-pause", CHECK_MS, Box::new(check));
     }
 
-    /// Waits until the queue is not paused.
-    pub(super) async fn resumed(&self) {
+    /// Waits until the pause that holds up an `attempt` has ended.
+    pub(super) async fn resumed(&self, mut attempt: Attempt) {
         let mut slot = None;
+        let mut awaited = None;
         poll_fn(|context| {
             let mut state = self.state.lock();
-            let Some(waiting) = &mut state.paused else { return Poll::Ready(()) };
+            let since = state.paused.as_ref().map(|pause| pause.since);
+            if *awaited.get_or_insert(since) != since {
+                attempt = Attempt::Later;
+            }
+            if !state.is_paused(attempt) {
+                return Poll::Ready(());
+            }
+
+            let waiting = &mut state.paused.as_mut().expect("the queue is paused").waiting;
             // The slot can belong to an earlier pause.
             slot = slot
                 .filter(|&at: &usize| waiting.get(at).is_some_and(|waker| waker.will_wake(context.waker())));
@@ -111,7 +152,7 @@ fn slow_down(state: &mut State, write_time: Option<Duration>) -> bool {
 
     let now = Instant::now();
     let slowdown = state.slowdown.get_or_insert(Slowdown { due: now, has_paused: false });
-    slowdown.due = slowdown.due.max(now) + write_time;
+    slowdown.due = (slowdown.due.max(now) + write_time).min(now + SLOWDOWN_MAX);
 
     let is_early = slowdown.due >= now + Duration::from_millis(CHECK_MS);
     slowdown.has_paused |= is_early;

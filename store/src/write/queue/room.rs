@@ -12,6 +12,7 @@ use std::time::Duration;
 use kseg_log::store_api::StoreLog;
 
 use super::Queue;
+use super::pause::Attempt;
 use crate::error::{Error, Result};
 use crate::sync::{Instant, expires_early, wake_all};
 use crate::write::ack::Ack;
@@ -54,15 +55,16 @@ impl Queue {
     ) -> Result<Ack> {
         let started = Instant::now();
         let mut place: Option<Place<'_>> = None;
+        let mut attempt = Attempt::First;
         loop {
             let left = timeout.saturating_sub(started.elapsed());
             let has_turn = self.state.lock().room_waiters.first() == place.as_ref().map(|place| place.id);
 
             if has_turn || left.is_zero() {
-                match self.try_append(record) {
+                match self.try_append(record, attempt) {
                     Ok(Some(ack)) => return Ok(ack),
                     Ok(None) => {
-                        self.space().await;
+                        attempt = self.space(attempt).await;
                         continue;
                     }
                     Err(Error::PartitionFull { .. }) if !left.is_zero() => {

@@ -462,7 +462,7 @@ fn appends_pause_until_the_disk_has_space_or_the_queue_is_closed() {
         queue.log.roll(None).unwrap();
         append(&queue, 10).wait().unwrap();
     }
-    let is_paused = || is_pending(queue.resumed(), Waker::noop());
+    let is_paused = || is_pending(queue.resumed(super::pause::Attempt::Later), Waker::noop());
 
     for closes in [false, true] {
         fixture.faulty.report_space(Some(1000));

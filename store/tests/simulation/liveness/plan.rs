@@ -73,6 +73,8 @@ pub(super) struct Topic {
     pub(super) index_bytes: u64,
     pub(super) retention_bytes: Option<u64>,
     pub(super) retention_time: Option<Duration>,
+    /// A store's cap.
+    pub(super) max_bytes: Option<u64>,
     /// The number of keys, if the topic is compacted.
     pub(super) keys: Option<u64>,
     pub(super) dirty_ratio: f64,
@@ -157,6 +159,7 @@ impl Topic {
             index_bytes: pick(rng, &[16 * KIB, 16 * KIB, 16 * KIB, 10 * MIB]),
             retention_bytes: (name == "sized").then(|| rng.u64(64 * KIB..512 * KIB)),
             retention_time: is_aged.then(|| Duration::from_secs(rng.u64(2..20))),
+            max_bytes: None,
             keys: is_compacted.then(|| rng.u64(32 * KIB..384 * KIB).div_ceil(value_bytes)),
             dirty_ratio: pick(rng, &[0.3, 0.5, 0.5, 0.7]),
             backlog: (name == "queue").then(|| rng.u64(..8)),

@@ -107,6 +107,7 @@ impl Subject {
             Owner::Store(store) => {
                 let config =
                     pairs(settings).fold(TopicConfig::new(), |config, (key, value)| config.set(key, value));
+                let config = topic.max_bytes.into_iter().fold(config, TopicConfig::max_bytes);
                 self.partitions.insert(topic.name, store.topic_with(topic.name, config)?.partition(0)?);
                 return Ok(());
             }

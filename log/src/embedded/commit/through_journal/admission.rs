@@ -36,6 +36,13 @@ impl<B: Buffered> Commit<'_, B> {
         sizes.sum::<usize>() >= SHARED_BYTES_MAX
     }
 
+    /// Fails if the batches would take the disk space that compaction needs.
+    #[inline]
+    pub(super) fn claim_space(&mut self, batches: Range<usize>) -> Result<()> {
+        let sizes = self.batches[batches].iter_mut().map(|batch| batch.writer().buffered_size());
+        self.log.claim_space(sizes.sum())
+    }
+
     pub(super) fn has_records(&mut self, batches: Range<usize>) -> bool {
         self.batches[batches].iter_mut().any(|batch| batch.writer().waiting() > 0)
     }
