@@ -27,8 +27,8 @@ pub(crate) fn wrong_checksum(header: &BatchHeader, computed: u32) -> DecodeError
     }
 }
 
-/// The decompressed size above which [`Batch::scan_records`] streams.
-const BUFFERED_MAX: usize = 16 << 20;
+/// The decompressed size above which [`Batch::scan_records`] and a cursor stream.
+pub(crate) const BUFFERED_MAX: usize = 16 << 20;
 
 /// A borrowed view of a complete batch of any format version. A legacy message (magic 0 or 1) also counts as
 /// a batch.

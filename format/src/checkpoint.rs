@@ -226,13 +226,13 @@ fn parse<'a>(
 }
 
 fn print(entries: impl Iterator<Item = String>) -> Vec<u8> {
-    let entries: Vec<String> = entries.collect();
-    let mut text = format!("{VERSION}\n{}\n", entries.len());
+    let (mut lines, mut count) = (String::new(), 0_usize);
     for entry in entries {
-        text.push_str(&entry);
-        text.push('\n');
+        lines.push_str(&entry);
+        lines.push('\n');
+        count += 1;
     }
-    text.into_bytes()
+    format!("{VERSION}\n{count}\n{lines}").into_bytes()
 }
 
 /// An iterator over lines with Java's semantics: `\n`, `\r\n` or `\r` ends a line, and the final terminator
@@ -269,11 +269,13 @@ fn lines_in(before: &[u8]) -> usize {
 }
 
 /// Splits a line at whitespace. Leading whitespace yields an empty first field, and trailing whitespace is
-/// ignored.
+/// ignored. No entry has more than three fields, so a fourth one takes the rest of the line.
 fn split<'a>(line: &'a str, fields: &mut Vec<&'a str>) {
     let blank = |c: char| matches!(c, ' ' | '\t' | '\x0b' | '\x0c');
     let mut rest = line.trim_end_matches(blank);
-    while let Some(end) = rest.find(blank) {
+    while fields.len() < 3
+        && let Some(end) = rest.find(blank)
+    {
         fields.push(&rest[..end]);
         rest = rest[end..].trim_start_matches(blank);
     }

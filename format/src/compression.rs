@@ -20,6 +20,7 @@ use std::fmt;
 
 use crate::codec::{Codec, Magic};
 use crate::error::{DecodeError, EncodeError};
+use crate::record::try_copy;
 
 mod buffered;
 #[cfg(feature = "gzip")]
@@ -41,19 +42,22 @@ pub(crate) use output::Output;
 pub(crate) struct Stream<'a> {
     codec: Codec,
     limit: usize,
-    decoder: Decoder<'a>,
+    input: Cow<'a, [u8]>,
+    decoder: Decoder,
 }
 
-enum Decoder<'a> {
-    None(Option<&'a [u8]>),
+enum Decoder {
+    None {
+        is_copied: bool,
+    },
     #[cfg(feature = "gzip")]
-    Gzip(gzip::Decoder<'a>),
+    Gzip(gzip::Decoder),
     #[cfg(feature = "snappy")]
-    Snappy(snappy::Decoder<'a>),
+    Snappy(snappy::Decoder),
     #[cfg(feature = "lz4")]
-    Lz4(lz4::Decoder<'a>),
+    Lz4(lz4::Decoder),
     #[cfg(feature = "zstd")]
-    Zstd(zstd::Decoder<'a>),
+    Zstd(zstd::Decoder),
 }
 
 impl<'a> Stream<'a> {
@@ -79,7 +83,7 @@ impl<'a> Stream<'a> {
         // Only lz4 uses `magic`, and its feature may be off.
         let _ = magic;
         let decoder = match codec {
-            Codec::None => Ok(Decoder::None(Some(input))),
+            Codec::None => Ok(Decoder::None { is_copied: false }),
             #[cfg(feature = "gzip")]
             Codec::Gzip => gzip::Decoder::open(input).map(Decoder::Gzip),
             #[cfg(feature = "snappy")]
@@ -91,7 +95,14 @@ impl<'a> Stream<'a> {
             #[allow(unreachable_patterns, reason = "reached only where a feature is off")]
             _ => return Err(DecodeError::CodecDisabled { codec }),
         };
-        decoder.map(|decoder| Stream { codec, limit, decoder }).map_err(|fault: Fault| fault.of(codec, limit))
+        let decoder = decoder.map_err(|fault: Fault| fault.of(codec, limit))?;
+        Ok(Stream { codec, limit, input: Cow::Borrowed(input), decoder })
+    }
+
+    /// Copies the payload, so that the stream can outlive its batch.
+    fn into_owned(self) -> Result<Stream<'static>, DecodeError> {
+        let input = Cow::Owned(try_copy(&self.input)?);
+        Ok(Stream { codec: self.codec, limit: self.limit, input, decoder: self.decoder })
     }
 
     /// Decompresses the whole payload into `out`, replacing its contents.
@@ -126,16 +137,21 @@ impl<'a> Stream<'a> {
     }
 
     fn step_into(&mut self, sink: &mut Sink<'_>) -> Result<bool, DecodeError> {
+        let input = &*self.input;
         let stepped = match &mut self.decoder {
-            Decoder::None(input) => input.take().map_or(Ok(()), |input| sink.copy(input)).map(|()| false),
+            Decoder::None { is_copied: true } => Ok(false),
+            Decoder::None { is_copied } => {
+                *is_copied = true;
+                sink.copy(input).map(|()| false)
+            }
             #[cfg(feature = "gzip")]
-            Decoder::Gzip(decoder) => decoder.step(sink),
+            Decoder::Gzip(decoder) => decoder.step(input, sink),
             #[cfg(feature = "snappy")]
-            Decoder::Snappy(decoder) => decoder.step(sink),
+            Decoder::Snappy(decoder) => decoder.step(input, sink),
             #[cfg(feature = "lz4")]
-            Decoder::Lz4(decoder) => decoder.step(sink),
+            Decoder::Lz4(decoder) => decoder.step(input, sink),
             #[cfg(feature = "zstd")]
-            Decoder::Zstd(decoder) => decoder.step(sink),
+            Decoder::Zstd(decoder) => decoder.step(input, sink),
         };
         stepped.map_err(|fault| fault.of(self.codec, self.limit))
     }

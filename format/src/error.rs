@@ -191,6 +191,15 @@ pub enum DecodeError {
         /// The maximum window size in bytes.
         limit: u64,
     },
+    /// A valid record has too many headers to be copied. Reported as `KafkaException`.
+    TooManyHeaders {
+        /// The offset of the record.
+        offset: Offset,
+        /// The number of its headers.
+        count: usize,
+        /// The maximum number of headers in a copy.
+        limit: usize,
+    },
 }
 
 impl DecodeError {
@@ -201,6 +210,7 @@ impl DecodeError {
             DecodeError::TooLarge { .. }
                 | DecodeError::OutOfMemory { .. }
                 | DecodeError::WindowTooLarge { .. }
+                | DecodeError::TooManyHeaders { .. }
         )
     }
 
@@ -250,6 +260,7 @@ impl DecodeError {
             | DecodeError::Newer(_) => "IllegalArgumentException",
             DecodeError::Codec { .. }
             | DecodeError::OutOfMemory { .. }
+            | DecodeError::TooManyHeaders { .. }
             | DecodeError::WindowTooLarge { .. } => "KafkaException",
             DecodeError::CodecDisabled { .. } => "UnsupportedCompressionTypeException",
         }
@@ -280,6 +291,10 @@ impl fmt::Display for DecodeError {
             DecodeError::WindowTooLarge { place, size, limit } => {
                 write!(f, "zstd at {place}: window size: expected at most {limit}, found {size}")
             }
+            DecodeError::TooManyHeaders { offset, count, limit } => write!(
+                f,
+                "the record at offset {offset} has {count} headers, but a copy holds at most {limit}; borrow it with `next_ref`"
+            ),
             DecodeError::Codec { codec, place, what } => write!(f, "{codec} at {place}: {what}"),
             DecodeError::TooLarge { codec, limit } => {
                 write!(f, "{codec}: decompressed records exceed the limit of {limit} bytes")

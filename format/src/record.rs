@@ -9,6 +9,7 @@ use crate::error::{DecodeError, Expected, Found, Place};
 use crate::number::{Offset, Sequence, Timestamp};
 use crate::varint::{self, VarintFault, Window};
 
+pub(crate) use owned::try_copy;
 pub use owned::{OwnedHeader, OwnedRecord};
 
 /// A record, borrowed from the batch or from the buffer it was decompressed into.

@@ -29,11 +29,12 @@ pub use rules::{Assigned, LeaderRules, Levels, Origin};
 pub use scan::{ScanError, ScanRules, Scanned, scan_append};
 
 use crate::batch::Batch;
-use crate::batch::builder::{BatchOptions, Producer, RecordBatchBuilder};
+use crate::batch::builder::{BatchOptions, Producer, RecordBatchBuilder, can_grow_to};
 use crate::batch::header::{BATCH_OVERHEAD, BatchHeader};
 use crate::batch::mutate::BatchMut;
 use crate::batches::Batches;
 use crate::codec::{Codec, Magic, TimestampType};
+use crate::error::DecodeError;
 use crate::legacy::read::{Inner, WrapperStream};
 use crate::number::{Offset, ProducerEpoch, ProducerId, Timestamp};
 use crate::record::Record;
@@ -343,6 +344,8 @@ struct Rebuilt {
     builder: RecordBatchBuilder,
     first: Offset,
     count: u64,
+    /// The uncompressed size up to which the builder is known to find memory.
+    checked_size: usize,
 }
 
 impl Rebuilt {
@@ -367,11 +370,19 @@ impl Rebuilt {
             transactional: head.is_transactional(),
             ..BatchOptions::default()
         });
-        Rebuilt { builder, first, count: 0 }
+        Rebuilt { builder, first, count: 0, checked_size: 1 << 20 }
     }
 
     /// Copies a record to the next offset.
     fn append(&mut self, record: &Record<'_>) -> Result<(), ValidationError> {
+        let size = self.builder.uncompressed_size() + record.size();
+        if size > self.checked_size {
+            self.checked_size = size.saturating_add(size / 2);
+            if !can_grow_to(self.checked_size) {
+                return Err(DecodeError::OutOfMemory { size: Some(size) }.into());
+            }
+        }
+
         self.builder.append_record(after(self.first, self.count), record)?;
         self.count += 1;
         Ok(())

@@ -663,6 +663,15 @@ impl HeaderFields {
     }
 }
 
+/// Returns whether a buffer that grows by doubling can reach `size` bytes. `BytesMut` aborts the process if it cannot.
+pub(crate) fn can_grow_to(size: usize) -> bool {
+    let mut space = Vec::<u8>::new();
+    let reserved = space.try_reserve_exact(size.saturating_mul(2));
+    // The optimizer may remove an unused allocation.
+    std::hint::black_box(space);
+    reserved.is_ok()
+}
+
 /// Checks that `size` fits in an `i32`. The limit applies both before and after compression.
 #[inline]
 pub(crate) fn check_size(size: usize) -> Result<(), EncodeError> {

@@ -22,6 +22,13 @@ impl<'a> BufferedStream<'a> {
         BufferedStream { stream: Some(stream), bytes: Vec::new(), taken: 0, dropped: 0, kept }
     }
 
+    /// Copies the payload, so that the stream can outlive its batch.
+    pub(crate) fn into_owned(self) -> Result<BufferedStream<'static>, DecodeError> {
+        let BufferedStream { stream, bytes, taken, dropped, kept } = self;
+        let stream = stream.map(Stream::into_owned).transpose()?;
+        Ok(BufferedStream { stream, bytes, taken, dropped, kept })
+    }
+
     /// Returns the unconsumed output.
     pub(crate) fn rest(&self) -> &[u8] {
         &self.bytes[self.taken..]

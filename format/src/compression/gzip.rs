@@ -48,8 +48,7 @@ thread_local! {
 }
 
 /// Decodes all members.
-pub(super) struct Decoder<'a> {
-    input: &'a [u8],
+pub(super) struct Decoder {
     inflater: Decompress,
     /// The checksum of the current member's output.
     crc: Hasher,
@@ -58,18 +57,18 @@ pub(super) struct Decoder<'a> {
     buffered: usize,
 }
 
-impl<'a> Decoder<'a> {
-    pub(super) fn open(input: &'a [u8]) -> Result<Decoder<'a>, Fault> {
+impl Decoder {
+    pub(super) fn open(input: &[u8]) -> Result<Decoder, Fault> {
         let at = member_header(input, 0)?;
-        Ok(Decoder { input, inflater: Decompress::new(false), crc: Hasher::new(), at, buffered: at })
+        Ok(Decoder { inflater: Decompress::new(false), crc: Hasher::new(), at, buffered: at })
     }
 
     /// Decodes one chunk and returns `true` if more may follow.
-    pub(super) fn step(&mut self, sink: &mut Sink<'_>) -> Result<bool, Fault> {
-        if inflate(&mut self.inflater, self.input, &mut self.at, &mut self.crc, sink)? {
+    pub(super) fn step(&mut self, input: &[u8], sink: &mut Sink<'_>) -> Result<bool, Fault> {
+        if inflate(&mut self.inflater, input, &mut self.at, &mut self.crc, sink)? {
             return Ok(true);
         }
-        let (input, end) = (self.input, self.at);
+        let end = self.at;
         let crc = std::mem::take(&mut self.crc).finalize();
         let next = trailer(input, end, crc, self.inflater.total_out())?;
 

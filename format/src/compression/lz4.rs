@@ -62,21 +62,20 @@ thread_local! {
 }
 
 /// Decodes the frame at the beginning of its input.
-pub(super) struct Decoder<'a> {
-    input: &'a [u8],
+pub(super) struct Decoder {
     frame: Frame,
     at: usize,
 }
 
-impl<'a> Decoder<'a> {
-    pub(super) fn open(magic: Magic, input: &'a [u8]) -> Result<Decoder<'a>, Fault> {
+impl Decoder {
+    pub(super) fn open(magic: Magic, input: &[u8]) -> Result<Decoder, Fault> {
         let (frame, at) = Frame::read(magic, input)?;
-        Ok(Decoder { input, frame, at })
+        Ok(Decoder { frame, at })
     }
 
     /// Decodes one block and returns `true` if more may follow.
-    pub(super) fn step(&mut self, sink: &mut Sink<'_>) -> Result<bool, Fault> {
-        let Decoder { input, frame, mut at } = *self;
+    pub(super) fn step(&mut self, input: &[u8], sink: &mut Sink<'_>) -> Result<bool, Fault> {
+        let Decoder { frame, mut at } = *self;
         let cut = |at: usize, field, needed| Fault::cut(at, field, needed, input.len() - at);
         let size = u32_at(input, at).ok_or_else(|| cut(at, "block size or end mark", BLOCK_SIZE_LEN))?;
         let stored = size & BLOCK_STORED != 0;

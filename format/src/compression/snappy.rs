@@ -39,25 +39,24 @@ thread_local! {
 }
 
 /// Decodes all chunks, or the one raw block.
-pub(super) struct Decoder<'a> {
-    input: &'a [u8],
+pub(super) struct Decoder {
     /// The position of the next chunk, or 0 for a raw block.
     at: usize,
 }
 
-impl<'a> Decoder<'a> {
-    pub(super) fn open(input: &'a [u8]) -> Result<Decoder<'a>, Fault> {
+impl Decoder {
+    pub(super) fn open(input: &[u8]) -> Result<Decoder, Fault> {
         if input.is_empty() {
             return Err(Fault::unexpected(0, "payload", "at least 1 byte", "none"));
         }
         let raw = input.len() < HEADER_LEN || !input.starts_with(&MAGIC);
         // The versions in the first header are ignored.
-        Ok(Decoder { input, at: if raw { 0 } else { HEADER_LEN } })
+        Ok(Decoder { at: if raw { 0 } else { HEADER_LEN } })
     }
 
     /// Decodes one chunk and returns `true` if more may follow.
-    pub(super) fn step(&mut self, sink: &mut Sink<'_>) -> Result<bool, Fault> {
-        let Decoder { input, mut at } = *self;
+    pub(super) fn step(&mut self, input: &[u8], sink: &mut Sink<'_>) -> Result<bool, Fault> {
+        let mut at = self.at;
         if at == 0 {
             return block(input, 0, sink).map(|()| false);
         }

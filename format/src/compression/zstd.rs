@@ -64,8 +64,7 @@ thread_local! {
 }
 
 /// Decodes all frames.
-pub(super) struct Decoder<'a> {
-    input: &'a [u8],
+pub(super) struct Decoder {
     at: usize,
     /// The context, returned to the thread's cache on drop. `None` for empty input.
     context: Option<DCtx<'static>>,
@@ -75,9 +74,9 @@ pub(super) struct Decoder<'a> {
     whole_until: Option<usize>,
 }
 
-impl<'a> Decoder<'a> {
-    pub(super) fn open(input: &'a [u8]) -> Result<Decoder<'a>, Fault> {
-        let mut decoder = Decoder { input, at: 0, context: None, inside: false, whole_until: None };
+impl Decoder {
+    pub(super) fn open(input: &[u8]) -> Result<Decoder, Fault> {
+        let mut decoder = Decoder { at: 0, context: None, inside: false, whole_until: None };
         if !input.is_empty() {
             let kept = DECODER.try_with(Cell::take).ok().flatten();
             decoder.context = kept.or_else(DCtx::try_create);
@@ -89,8 +88,8 @@ impl<'a> Decoder<'a> {
     }
 
     /// Decodes one chunk and returns `true` if more may follow.
-    pub(super) fn step(&mut self, sink: &mut Sink<'_>) -> Result<bool, Fault> {
-        let (input, begin) = (self.input, self.at);
+    pub(super) fn step(&mut self, input: &[u8], sink: &mut Sink<'_>) -> Result<bool, Fault> {
+        let begin = self.at;
         let Some(context) = &mut self.context else { return Ok(false) };
         if !self.inside {
             if begin == input.len() {
@@ -129,7 +128,7 @@ impl<'a> Decoder<'a> {
     }
 }
 
-impl Drop for Decoder<'_> {
+impl Drop for Decoder {
     fn drop(&mut self) {
         if let Some(context) = self.context.take().filter(|context| context.sizeof() <= KEPT_LEN_MAX) {
             // Skip caching if the thread is exiting.

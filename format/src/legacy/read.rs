@@ -334,6 +334,16 @@ impl<'a> WrapperStream<'a> {
         Ok(WrapperStream { pieces, outer, left })
     }
 
+    /// Copies the payload, so that the stream can outlive its batch.
+    pub(crate) fn into_owned(self) -> Result<WrapperStream<'static>, DecodeError> {
+        Ok(WrapperStream { pieces: self.pieces.into_owned()?, outer: self.outer, left: self.left })
+    }
+
+    /// Returns the number of remaining messages.
+    pub(crate) fn left(&self) -> u64 {
+        self.left
+    }
+
     /// Returns the offset of the first message.
     pub(crate) fn first_offset(mut self) -> Result<Offset, DecodeError> {
         let first = self.next(|inner| Ok(inner.offset)).transpose()?;

@@ -2,8 +2,12 @@
 
 use bytes::Bytes;
 
-use super::{Header, Record};
+use super::{Header, Headers, Record};
+use crate::error::DecodeError;
 use crate::number::{Offset, Sequence, Timestamp};
+
+/// The size up to which a record is copied without checks. It has too few bytes to exceed the limit on headers.
+const UNCHECKED_MAX: usize = 256 << 10;
 
 /// A record that owns its data, so it can outlive its batch or be sent to another thread.
 ///
@@ -51,6 +55,64 @@ pub struct OwnedRecord {
     pub value: Option<Bytes>,
     /// The headers, in order.
     pub headers: Vec<OwnedHeader>,
+}
+
+impl OwnedRecord {
+    /// The most headers that [`try_copy`](Self::try_copy) accepts. Each takes 64 bytes here, but as few as two in a batch.
+    pub const HEADERS_MAX: usize = 1 << 20;
+
+    /// Copies `record` like [`From`], but in bounded memory and without aborting the process if a large record does not fit.
+    ///
+    /// # Errors
+    /// [`DecodeError::TooManyHeaders`] or [`DecodeError::OutOfMemory`]. The borrowed record is still valid.
+    #[inline]
+    pub fn try_copy(record: Record<'_>) -> Result<OwnedRecord, DecodeError> {
+        if record.size() <= UNCHECKED_MAX { Ok(record.into()) } else { OwnedRecord::copy_large(record) }
+    }
+
+    #[inline(never)]
+    fn copy_large(record: Record<'_>) -> Result<OwnedRecord, DecodeError> {
+        let count = record.header_count();
+        if count > Self::HEADERS_MAX {
+            return Err(DecodeError::TooManyHeaders {
+                offset: record.offset(),
+                count,
+                limit: Self::HEADERS_MAX,
+            });
+        }
+
+        // The headers share one allocation, because those of small fields cannot fail without an abort.
+        let encoded = Bytes::from(try_copy(record.headers)?);
+        let mut headers = try_with_capacity(count)?;
+        headers.extend(Headers { bytes: &encoded, left: record.header_count }.map(|header| OwnedHeader {
+            key: encoded.slice_ref(header.key),
+            value: header.value.map(|value| encoded.slice_ref(value)),
+        }));
+
+        Ok(OwnedRecord {
+            offset: record.offset(),
+            timestamp: record.timestamp(),
+            sequence: record.sequence(),
+            key: record.key().map(try_copy).transpose()?.map(Bytes::from),
+            value: record.value().map(try_copy).transpose()?.map(Bytes::from),
+            headers,
+        })
+    }
+}
+
+/// Copies `bytes`, or fails if there is no memory for them.
+pub(crate) fn try_copy(bytes: &[u8]) -> Result<Vec<u8>, DecodeError> {
+    let mut copy = try_with_capacity(bytes.len())?;
+    copy.extend_from_slice(bytes);
+    Ok(copy)
+}
+
+fn try_with_capacity<T>(len: usize) -> Result<Vec<T>, DecodeError> {
+    let mut items = Vec::new();
+    items
+        .try_reserve_exact(len)
+        .map_err(|_| DecodeError::OutOfMemory { size: len.checked_mul(size_of::<T>()) })?;
+    Ok(items)
 }
 
 /// A record's header that owns its bytes.

@@ -103,6 +103,16 @@ impl<'a> RecordStream<'a> {
         RecordStream { source: Source::Plain(records) }
     }
 
+    /// Copies the payload of a compressed batch that has records, so that the stream can outlive it.
+    pub(super) fn into_owned(self) -> Result<RecordStream<'static>, DecodeError> {
+        let source = match self.source {
+            Source::Plain(_) => unreachable!("only compressed records are streamed"),
+            Source::Compressed(pieces, state) => Source::Compressed(pieces.into_owned()?, state),
+            Source::Wrapper(wrapper) => Source::Wrapper(wrapper.into_owned()?),
+        };
+        Ok(RecordStream { source })
+    }
+
     fn next_slow(&mut self) -> Option<Result<Record<'_>, DecodeError>> {
         match &mut self.source {
             Source::Plain(records) => records.next(),

@@ -48,6 +48,16 @@ impl RecordBatchBuilder {
         self.estimated_size(ratio).saturating_add(size) <= limit
     }
 
+    /// Returns the value of a record's length field, and the size of an uncompressed batch that has only this record.
+    pub fn sizes_alone(
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: &[(&[u8], Option<&[u8]>)],
+    ) -> (usize, usize) {
+        let body = body_size(0, 0, key, value, (headers.len(), headers.iter().copied()));
+        (body, BATCH_OVERHEAD + varint::size(body as i64) + body)
+    }
+
     /// Returns the encoded size of a record appended after offset `last`.
     fn size_of(
         &self,

@@ -1,11 +1,10 @@
 //! Building a batch whose records are too large to hold uncompressed.
 
-use std::hint::black_box;
 use std::io;
 
 use bytes::BytesMut;
 
-use super::{BatchOptions, RecordBatchBuilder, seal};
+use super::{BatchOptions, RecordBatchBuilder, can_grow_to, seal};
 use crate::batch::header::{BATCH_OVERHEAD, put_at};
 use crate::codec::Codec;
 use crate::compression::Compressor;
@@ -30,16 +29,9 @@ impl StreamingBuilder {
     }
 
     pub(crate) fn append(&mut self, record: &Record<'_>) -> Result<(), EncodeError> {
-        // `BytesMut` aborts if it cannot grow, so try an allocation of the doubled size first.
-        if record.size() > PIECE_LEN {
-            let size = (self.builder.len + record.size()).saturating_mul(2);
-            let mut space = Vec::<u8>::new();
-            let reserved = space.try_reserve_exact(size);
-            black_box(space);
-            if reserved.is_err() {
-                let what = format!("out of memory for a record of {} bytes", record.size());
-                return Err(EncodeError::codec(self.builder.options.codec, what));
-            }
+        if record.size() > PIECE_LEN && !can_grow_to(self.builder.len + record.size()) {
+            let what = format!("out of memory for a record of {} bytes", record.size());
+            return Err(EncodeError::codec(self.builder.options.codec, what));
         }
 
         if self.builder.len >= PIECE_LEN {
