@@ -55,6 +55,7 @@ mod engine;
 mod error;
 #[doc(hidden)]
 pub mod escape;
+mod file_limit;
 mod file_name;
 mod group;
 #[cfg(any(doc, doctest))]
@@ -85,6 +86,8 @@ pub use crate::backend::{
 #[cfg(all(loom, uring))]
 #[doc(hidden)]
 pub use crate::engine::uring::ring::mailbox::model::BareMailbox;
+#[doc(hidden)]
+pub use crate::file_limit::FileLimit;
 #[doc(hidden)]
 pub use crate::file_name::{FileIdentity, check_name};
 #[doc(hidden)]

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_format::{AbortedError, AbortedTransaction, NewerFormat, Offset};
-use kseg_io_backends::{Op, OpenHow, RawFile, Verdict, write_all};
+use kseg_io_backends::{FileLimit, Op, OpenHow, RawFile, Verdict, write_all};
 
 use crate::error::{Error, Result};
 use crate::file_names::{FileKind, Suffix, file_name};
@@ -25,7 +25,7 @@ use crate::sync::{Mutex, Ordering, RwLock};
 use crate::sync_guard::SyncGuard;
 
 /// A larger file would have more entries than a segment can have markers.
-const FILE_LEN_MAX: u64 = i32::MAX as u64;
+const FILE_LIMIT: FileLimit = FileLimit::new(i32::MAX as u64, 4);
 
 /// Returns the offset after the transaction's abort marker.
 fn end_of(transaction: &AbortedTransaction) -> u64 {
@@ -271,7 +271,7 @@ impl Segment {
 
     /// Reads the transaction index at `path`. Most segments have none, so a missing file has no bytes.
     fn aborted_bytes(&self, path: &Path) -> Result<Vec<u8>> {
-        let bytes = self.backend.names().read(path, FILE_LEN_MAX)?.unwrap_or_default();
+        let bytes = FILE_LIMIT.read(self.backend.names(), path)?.unwrap_or_default();
         match NewerFormat::of_file(path, &bytes).and_then(NewerFormat::unambiguous) {
             Some(source) => Err(Error::Newer { path: path.to_owned(), source }),
             None => Ok(bytes),

@@ -21,7 +21,15 @@ pub(crate) fn with_descriptors(limit: usize, body: impl FnOnce(&Path)) {
     if let Some(dir) = env::var_os(CHILD) {
         return body(dir.as_ref());
     }
-    run_again(&format!("ulimit -n {limit}"));
+    run_again(&format!("ulimit -n {limit}"), |_| {});
+}
+
+/// Calls `prepare` with an empty directory. Then runs the current test again with `megabytes` of memory, where it calls `body`.
+pub(crate) fn with_memory(megabytes: usize, prepare: impl FnOnce(&Path), body: impl FnOnce(&Path)) {
+    if let Some(dir) = env::var_os(CHILD) {
+        return body(dir.as_ref());
+    }
+    run_again(&format!("ulimit -c 0 && ulimit -d {}", megabytes * 1000), prepare);
 }
 
 /// Runs the current test in a child process on the first call, and returns `true`. In that child, returns `false`.
@@ -32,14 +40,16 @@ pub(crate) fn passed_in_own_process() -> bool {
 
     let is_parent = env::var_os(CHILD).is_none();
     if is_parent && !HAS_RUN.replace(true) {
-        run_again("true");
+        run_again("true", |_| {});
     }
     is_parent
 }
 
 /// Runs the current test in a child process after the shell command `setup`, and checks that it passes.
-fn run_again(setup: &str) {
+fn run_again(setup: &str, prepare: impl FnOnce(&Path)) {
     let dir = scratch();
+    prepare(dir.path());
+
     let output = Command::new("sh")
         .args(["-c", &format!("{setup} && exec \"$@\""), "sh"])
         .args(env::var_os(EMULATOR))

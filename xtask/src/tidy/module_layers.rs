@@ -18,7 +18,7 @@ const ORDERS: &[(&str, &str)] = &[
         "log/src",
         "guides > old_paths > api, repair > verify > everyday, manager, model, store_api > dir, standalone > record_reader, commit, opening \
          > read_only > journal > gap, partition, rolling > dir_shared, chunk > manifest \
-         > producer, leader_epoch, config > topic_name, own_files \
+         > producer, leader_epoch, config > topic_name, own_files, file_limits \
          > runtime > error > order, sync",
     ),
     (
@@ -32,7 +32,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "io-backends/src",
-        "guides, custom > testing > spec > engine > group > append > file_name, persist, slot_file > backend > os > ticket > op > append_plan, align > error > sync, units",
+        "guides, custom > testing > spec > engine > group > append > file_limit, file_name, persist, slot_file > backend > os > ticket > op > append_plan, align > error > sync, units",
     ),
 ];
 
