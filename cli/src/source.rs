@@ -9,7 +9,7 @@ use std::sync::Arc;
 use clap::Args;
 use indicatif::ProgressBar;
 use kseg_format::{Batch, Offset, Record, TopicPartition, parse_offsets};
-use kseg_io_backends::{Backend, StdBackend};
+use kseg_io_backends::{Backend, FileLimit, StdBackend};
 use kseg_log::{DirKind, Log, LogReader, ReadError, ReadEvent, ReadWarning, file_scan};
 
 use crate::error::{Error, Result};
@@ -106,7 +106,7 @@ impl SelectedLog {
         } else {
             folder.join("..").join(name)
         };
-        let Some(bytes) = StdBackend::new().names().read(&path, 64 << 20)? else {
+        let Some(bytes) = FileLimit::new(64 << 20, 32).read(StdBackend::new().names(), &path)? else {
             return Ok(BTreeMap::new());
         };
         parse_offsets(&bytes).map_err(|error| Error::invalid(&path, error.to_string()))

@@ -48,6 +48,7 @@ mod readme {}
 
 // The API documentation lists the methods of `Log` in the order of these modules.
 mod everyday;
+mod file_limits;
 mod kafka;
 
 mod api;

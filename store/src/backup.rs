@@ -26,7 +26,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_io_backends::{IoError, as_background};
+use kseg_io_backends::{FileLimit, IoError, as_background};
 use kseg_log::ReadError;
 
 pub use self::access::Readers;
@@ -47,7 +47,7 @@ use crate::{Backend, Error, ReadOnlyStore, Result, Store};
 /// The number of cuts after which a backup from another process gives up.
 const ATTEMPTS: u32 = 200;
 /// The size limit for reading a metadata file.
-const FILE_SIZE_MAX: u64 = 1 << 30;
+const FILE_LIMIT: FileLimit = FileLimit::new(1 << 30, 8);
 
 /// The result of a backup.
 #[derive(Clone, Debug)]
@@ -248,5 +248,5 @@ fn open_files_max() -> usize {
 
 /// Reads a metadata file, if it exists.
 fn read_file(backend: &dyn Backend, path: &Path) -> Result<Option<Vec<u8>>> {
-    backend.names().read(path, FILE_SIZE_MAX).map_err(Error::storage)
+    FILE_LIMIT.read(backend.names(), path).map_err(Error::storage)
 }

@@ -77,11 +77,11 @@ fn records_before(batch: &Batch<'_>, end: Offset) -> Result<BytesMut, Box<dyn st
         ..BatchOptions::default()
     });
     let (mut scratch, mut bytes) = (Vec::new(), BytesMut::new());
-    for record in batch.records(&mut scratch, DECOMPRESSED_MAX)? {
+    let mut records = batch.scan_records(&mut scratch, DECOMPRESSED_MAX)?;
+    while let Some(record) = records.next() {
         let record = record?;
         if record.offset() < end {
-            let headers: Vec<_> = record.headers().map(|header| (header.key, header.value)).collect();
-            builder.append_at(record.offset(), record.timestamp(), record.key(), record.value(), &headers)?;
+            builder.append_record(record.offset(), &record)?;
         }
     }
     builder.finish(&mut bytes)?;

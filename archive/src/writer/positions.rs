@@ -64,7 +64,8 @@ fn apply(bytes: &[u8], replay: &mut PositionReplay) -> Result<(), String> {
     let mut scratch = Vec::new();
     for batch in Batches::new(bytes).flatten() {
         let mut read = || -> Result<(), Box<dyn std::error::Error>> {
-            for record in batch.records(&mut scratch, DECOMPRESSED_MAX)? {
+            let mut records = batch.scan_records(&mut scratch, DECOMPRESSED_MAX)?;
+            while let Some(record) = records.next() {
                 let record = record?;
                 replay.add(record.offset().get().unsigned_abs(), record.key(), record.value());
             }

@@ -188,3 +188,53 @@ fn an_oversized_metadata_batch_is_not_damage() {
 
     assert_has(&f.ok("doctor meta d").out, "metadata batch size");
 }
+
+#[test]
+fn append_refuses_a_record_just_above_its_limit() {
+    // Without compression, the headers of the batch and the record take 72 bytes. The record alone has 9.
+    let f = Fixture::new();
+    for (size, options, cause) in
+        [(1_048_588 - 71, "", "1048588"), (32 * MIB - 8, "--codec zstd", "33554432")]
+    {
+        f.write("line", &"a".repeat(size));
+        assert_has(&limited(&f, &format!("append d/t-0 {options} --input line"), 1).err, cause);
+    }
+    assert_eq!(f.ok("cat d/t-0").out, "");
+}
+
+#[test]
+fn topics_refuses_a_setting_just_above_its_limit() {
+    let f = Fixture::new();
+    f.run("append d/t-0", "value\n", 0);
+
+    let args = format!("topics create d u --set retention.ms={}1", "0".repeat(32_767));
+    assert_has(&limited(&f, &args, 1).err, "32768 bytes");
+    assert!(!f.path("d/u-0").exists());
+}
+
+#[test]
+fn a_file_near_its_read_limit_is_reported() {
+    let names = ["log-start-offset-checkpoint", "kseg-topics.json", "t-0/leader-epoch-checkpoint"];
+    for name in crate::sample::some(1, names) {
+        for (size, cause) in [(64 << 20, "out of memory"), ((64 << 20) + 1, "read limit of 67108864")] {
+            let f = Fixture::new();
+            f.run("append d/t-0", "value\n", 0);
+            fs::File::create(f.path("d").join(name)).expect("a file").set_len(size).expect("its size");
+
+            assert_has(&limited(&f, "append d/t-0", 1).err, cause);
+        }
+    }
+}
+
+#[test]
+fn backup_takes_no_memory_for_a_huge_saved_partition_count() {
+    let f = Fixture::new();
+    fs::create_dir(f.path("d")).expect("a folder");
+    f.ok("topics create d t --partitions 1");
+    f.run("append d/t-0", "value\n", 0);
+    let topics = f.read("d/kseg-topics.json").replace(r#""partitions": 1"#, r#""partitions": 2000000000"#);
+    f.write("d/kseg-topics.json", topics.trim_end());
+
+    limited(&f, "backup d copy", 0);
+    assert_eq!(f.ok("cat copy/t-0").out, "value\n");
+}

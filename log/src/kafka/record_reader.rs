@@ -24,12 +24,12 @@ use crate::sync::note_drops;
 /// A reader of a log's records in offset order, created by [`Log::records`] or [`Log::records_since`].
 ///
 /// The reader verifies checksums and skips control records. Under [`Isolation::Committed`] it also skips
-/// aborted records. It holds a read buffer of 256 KiB or one batch, whichever is larger, and one decompressed
-/// batch. It notices retention and truncation when it refills that buffer.
+/// aborted records. It holds a read buffer of 256 KiB or one batch, whichever is larger, and up to 16 MiB
+/// of decompressed records, or one larger record. It notices retention and truncation when it refills that buffer.
 ///
 /// [`next_ref`](Self::next_ref) borrows each record, and the [`Iterator`] copies it. Both return `None` at the
 /// end of the readable range and continue when the log grows. The iterator ends after an error, until the
-/// next [`seek`](Self::seek).
+/// next [`seek`](Self::seek). If it cannot [copy](OwnedRecord::try_copy) a record, `next_ref` still returns that record.
 ///
 /// If the log is dropped without being closed, its files and locks are held until its readers are dropped.
 pub struct RecordReader {
@@ -101,6 +101,14 @@ impl RecordReader {
             return Ok(None);
         }
         self.buffer.take().map_err(|error| *error)
+    }
+
+    #[inline(always)]
+    fn next_owned(&mut self) -> Result<Option<OwnedRecord>> {
+        if !self.buffer.has_record() && !self.advance().map_err(|error| *error)? {
+            return Ok(None);
+        }
+        self.buffer.take_owned().map_err(|error| *error)
     }
 
     #[inline(never)]
@@ -176,7 +184,7 @@ impl Iterator for RecordReader {
         if self.failed {
             return None;
         }
-        let next = self.next_ref().transpose()?.map(OwnedRecord::from);
+        let next = self.next_owned().transpose()?;
         self.failed = next.is_err();
         Some(next)
     }

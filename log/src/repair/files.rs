@@ -11,6 +11,7 @@ use kseg_segment::{BatchReader, FileKind, Suffix, file_name, parse_file_name};
 
 use super::plan::refuse;
 use crate::error::{Error, Result};
+use crate::file_limits;
 use crate::formats::manifest::check_version;
 use crate::inspect::read_only::file::field;
 use crate::inspect::read_only::lone::is_lone_log;
@@ -206,7 +207,9 @@ impl<'a> Files<'a> {
 
     /// Returns the snapshot at `offset`, if it exists and is valid.
     pub(super) fn snapshot(&self, offset: Offset) -> Result<Option<Vec<SnapshotEntry>>> {
-        Ok(decode_snapshot(&self.read(&self.path(offset, FileKind::Snapshot))?).ok())
+        let bytes =
+            file_limits::SNAPSHOT.read(self.backend.names(), &self.path(offset, FileKind::Snapshot))?;
+        Ok(decode_snapshot(&bytes.unwrap_or_default()).ok())
     }
 
     /// Returns the offset after the last batch that the indexes place at or after `position`.

@@ -10,11 +10,12 @@ use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Entry};
 
 use super::action::Action;
-use super::files::{SIDE_FILE_MAX, Scope};
+use super::files::Scope;
 use super::partition::Repaired;
 use super::plan::{Draft, StepKind};
 use crate::embedded::dir::left_over::{LEFT_OVER, left_over_in};
 use crate::error::{Error, Result};
+use crate::file_limits;
 use crate::formats::manifest::Stored;
 use crate::formats::manifest::{Change, Manifest, ManifestWriter, PartitionClaim, TopicClaim};
 use crate::inspect::read_only::losses::LossKind;
@@ -194,7 +195,7 @@ fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft)
 
 /// Returns whether the list of topics is missing or malformed. One with a later version is neither.
 fn has_unusable_topics(backend: &dyn Backend, root: &Path) -> Result<bool> {
-    let Some(bytes) = backend.names().read(&root.join(TOPICS), SIDE_FILE_MAX)? else { return Ok(true) };
+    let Some(bytes) = file_limits::TOPICS.read(backend.names(), &root.join(TOPICS))? else { return Ok(true) };
     let is_newer = serde_json::from_slice::<serde_json::Value>(&bytes)
         .is_ok_and(|file| file["version"].as_u64() > Some(1));
     Ok(!is_newer && matches!(Topics::read(backend, root, &LogConfig::default()), Err(Error::Topics { .. })))
@@ -252,7 +253,7 @@ fn fits_new_partition(file: &Entry) -> bool {
 
 /// Returns the topics whose folders have an id, with their last known settings. An outdated limit could delete records.
 fn topics_of_folders(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<Topics> {
-    let file = backend.names().read(&snapshot.root().join(MANIFEST), SIDE_FILE_MAX)?;
+    let file = file_limits::MANIFEST.read(backend.names(), &snapshot.root().join(MANIFEST))?;
     let outdated = Stored::decode(snapshot.root(), file.as_deref())?.manifest;
     let ids = ids_of_folders(backend, snapshot, &outdated)?;
     let mut topics = Topics::default();

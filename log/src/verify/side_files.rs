@@ -11,18 +11,17 @@ use kseg_io_backends::Backend;
 use super::problem::Problem;
 use super::report::{Finding, Report};
 use crate::error::Error;
+use crate::file_limits;
 use crate::inspect::read_only::file::{BufferedFile, Result, field};
 use crate::kafka::config::folder_settings;
 
 /// The line of the first entry in a checkpoint file.
 pub const FIRST_ENTRY_LINE: usize = 3;
-/// The size limit for text files.
-const TEXT_MAX: u64 = 16 * 1024 * 1024;
 /// Larger snapshots are checksummed without decoding their entries.
 const SNAPSHOT_DECODE_MAX: u64 = 256 * 1024;
 
 fn read(backend: &dyn Backend, path: &Path, report: &mut Report) -> Option<Vec<u8>> {
-    report.readable(backend.names().read(path, TEXT_MAX))?
+    report.readable(file_limits::CHECKPOINT.read(backend.names(), path))?
 }
 
 fn invalid(path: &Path, line: usize, expected: &str, found: &str) -> Finding {

@@ -159,7 +159,9 @@ pub(super) fn commit(
     let folders = folders.iter().map(PathBuf::as_path).chain([dir]).map(|folder| (folder, Kind::Dir));
     sync_all(backend, files.chain(folders)).map_err(Error::storage)?;
 
-    names.replace(&dir.join(STAGING).join(manifest::FILE_NAME), &text).map_err(Error::storage)?;
+    super::FILE_LIMIT
+        .replace(names, &dir.join(STAGING).join(manifest::FILE_NAME), &text)
+        .map_err(Error::storage)?;
     if !is_unfinished(backend, dir)? {
         mark_unfinished(backend, dir)?;
     }
@@ -204,7 +206,7 @@ fn apply(backend: &dyn Backend, dir: &Path, manifest: &BackupManifest, resumed: 
     // These files are copied, so that the steps can be repeated.
     let read = |name: &str| {
         let missing = || IoError::new("read", staging.join(name), std::io::ErrorKind::NotFound.into());
-        names.read(&staging.join(name), super::FILE_SIZE_MAX)?.ok_or_else(missing)
+        names.read(&staging.join(name), super::FILE_LIMIT.size_max())?.ok_or_else(missing)
     };
     let files = Vec::from_iter(
         names_in(names.list(&staging)?).into_iter().filter(|name| name != LogDir::TOPICS_FILE),

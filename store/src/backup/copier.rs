@@ -29,7 +29,7 @@ use super::positions::snapshot_at;
 use super::scan::check_id;
 use super::segment::{Extension, SegmentCopy, corrupt};
 use super::target::Target;
-use super::{BackupReport, FILE_SIZE_MAX, Failure, commit, read_file};
+use super::{BackupReport, FILE_LIMIT, Failure, commit, read_file};
 use crate::space::remote::DELETED_TOPIC_PREFIX;
 use crate::sync::sleep;
 use crate::topics::config::{base_config, pairs};
@@ -477,7 +477,7 @@ fn read_index(source: &dyn Source, path: &Path) -> Result<Vec<u8>, IoError> {
         file => file?,
     };
     let len = file.len()?;
-    if len > FILE_SIZE_MAX {
+    if len > FILE_LIMIT.size_max() {
         return Err(IoError::new("read", path, ErrorKind::FileTooLarge.into()));
     }
     let mut contents = vec![0; len as usize];

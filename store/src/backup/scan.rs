@@ -34,7 +34,7 @@ use super::{Failure, commit, read_file};
 use crate::sync::sleep;
 use crate::topics::catalog::EXTRA_FOLDER;
 use crate::topics::positions;
-use crate::{Backend, Error, Result};
+use crate::{Backend, Error, Result, TopicConfig};
 
 /// The pause before a scan is repeated, in which a writer can finish its commit.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -129,7 +129,7 @@ impl Directory {
         let snapshot = self.snapshot()?;
         let mut cut = Cut::default();
         for (name, topic) in snapshot.topics()?.clone() {
-            let indexes = 0..if topic.id == Uuid::ZERO { 0 } else { topic.partitions };
+            let indexes = 0..if TopicConfig::owns_all_partitions(&topic) { topic.partitions } else { 0 };
             cut.partitions.extend(indexes.map(|index| (TopicPartition::new(&*name, index), Span::default())));
             let (id, partitions, config) = (topic.id, topic.partitions.unsigned_abs(), topic.config);
             cut.topics.insert(name, TopicEntry { id, partitions, config, registered: true });

@@ -114,17 +114,21 @@ impl Target {
 
     /// Returns whether `source` has a batch of each topic in the backup, as it does after they were restored with new ids.
     fn shares_records(&self, source: &dyn Source) -> bool {
-        let shares_batch = |folder: String| {
+        let shares_batch = |folder: &str| {
             let mut segments =
-                self.previous.partitions.get(&folder).into_iter().flat_map(|copy| &copy.segments);
+                self.previous.partitions.get(folder).into_iter().flat_map(|copy| &copy.segments);
             segments.any(|(&base, segment)| {
                 let [(name, _), ..] = segment.files(base);
-                let file = source.open(&source.path().join(&folder).join(name));
+                let file = source.open(&source.path().join(folder).join(name));
                 file.and_then(|file| segment.starts_like(&*file)).unwrap_or(false)
             })
         };
-        let mut topics = self.previous.topics.iter();
-        topics.all(|(name, topic)| (0..topic.partitions).any(|index| shares_batch(format!("{name}-{index}"))))
+        self.previous.topics.keys().all(|name| {
+            // A colon is the character after the digits.
+            let near = self.previous.partitions.range(format!("{name}-0")..format!("{name}-:"));
+            let is_own = |folder: &&String| folder.rsplit_once('-').is_some_and(|(topic, _)| topic == name);
+            near.map(|(folder, _)| folder).filter(is_own).any(|folder| shares_batch(folder))
+        })
     }
 
     /// Checks that the backup has no records that `cut` lacks, as it would if the store were an older copy.

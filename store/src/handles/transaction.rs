@@ -117,6 +117,12 @@ impl Transaction {
     /// [`Error::RecordTooLarge`] if the record or the transaction is too large. [`Error::InvalidInput`] if the topic does
     /// not accept the record, or if the partition belongs to another store.
     pub fn append(&mut self, partition: &Partition, record: Record<'_>) -> Result<()> {
+        let size = record.size();
+        if size > TRANSACTION_BYTES_MAX {
+            // This fails, although the topic may accept such a record.
+            return self.check_store(partition).and_then(|()| self.grow(size));
+        }
+
         self.change(partition, |part| {
             let before = part.size();
             part.push(&record).map(|()| part.size() - before)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kseg_io_backends::FileLimit;
 use kseg_log::TopicPartition;
 use kseg_log::file_scan::image::{self, DirSnapshot};
 use kseg_log::own_files::FORWARDED;
@@ -17,7 +18,7 @@ use crate::{Error, Partition, ReadOnlyPartition, ReadOnlyStore, Result, Store, T
 /// The name and position of each consumer, by topic and partition.
 type Positions = BTreeMap<(String, u32), Vec<(String, u64)>>;
 
-const FORWARDED_SIZE_MAX: u64 = 256 << 20;
+const FORWARDED_LIMIT: FileLimit = FileLimit::new(256 << 20, 16);
 
 #[doc(hidden)]
 impl Store {
@@ -29,11 +30,7 @@ impl Store {
     /// Returns the contents of the forwarders' file.
     pub fn read_forwarded(&self) -> Result<Option<Vec<u8>>> {
         let source = OpenStore::new(&self.shared);
-        source
-            .backend()
-            .names()
-            .read(&self.path().join(FORWARDED), FORWARDED_SIZE_MAX)
-            .map_err(Error::storage)
+        FORWARDED_LIMIT.read(source.backend().names(), &self.path().join(FORWARDED)).map_err(Error::storage)
     }
 
     /// Replaces the forwarders' file, atomically and durably.
@@ -45,7 +42,9 @@ impl Store {
         }
 
         let source = OpenStore::new(&self.shared);
-        source.backend().names().replace(&self.path().join(FORWARDED), contents).map_err(Error::storage)
+        FORWARDED_LIMIT
+            .replace(source.backend().names(), &self.path().join(FORWARDED), contents)
+            .map_err(Error::storage)
     }
 
     /// Returns the store's id. Fails if the store is closed.
@@ -84,7 +83,7 @@ impl Store {
 impl ReadOnlyStore {
     /// Returns the contents of the forwarders' file.
     pub fn read_forwarded(&self) -> Result<Option<Vec<u8>>> {
-        self.backend.names().read(&self.path.join(FORWARDED), FORWARDED_SIZE_MAX).map_err(Error::storage)
+        FORWARDED_LIMIT.read(self.backend.names(), &self.path.join(FORWARDED)).map_err(Error::storage)
     }
 
     /// Returns all saved positions.

@@ -22,7 +22,7 @@ use crate::backup::{self, Directory, Source, TopicEntry};
 use crate::handles::store::check_not_reserved;
 use crate::topics::config::{Settings, pairs};
 use crate::topics::positions::{Key, Slot};
-use crate::{Backend, Error, ReadOnlyStore, RecoveryReport, Result, Store};
+use crate::{Backend, Error, ReadOnlyStore, RecoveryReport, Result, Store, TopicConfig};
 
 /// The folder in which a restore builds its partitions.
 pub const RESTORE_STAGING: &str = own_files::RESTORE_STAGING;
@@ -182,6 +182,14 @@ fn staged_logs(
     for index in 0..entry.partitions {
         let partition = TopicPartition::new(name, index.cast_signed());
         let folder = staged.path().join(partition.to_string());
+        if entry.partitions > TopicConfig::MAX_PARTITIONS
+            && staged.backend().names().stat(&folder).map_err(Error::storage)?.is_none()
+        {
+            let (count, max) = (entry.partitions, TopicConfig::MAX_PARTITIONS);
+            return Err(Error::invalid(format!(
+                "topic {name}: partition {index} of {count} is missing, and a store creates at most {max}"
+            )));
+        }
         // A topic that another tool has created may lack a partition.
         staged.backend().names().create_dir_all(&folder).map_err(Error::storage)?;
         if let Some(offloaded) = Offloaded::read(staged.backend(), &folder)? {

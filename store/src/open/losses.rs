@@ -8,7 +8,7 @@ use kseg_log::store_api::{ClosedLog, StoreDir};
 
 use crate::topics::catalog::Catalog;
 use crate::topics::dormant::Dormant;
-use crate::{Error, Result};
+use crate::{Error, Result, TopicConfig};
 
 /// Makes the topics of the `failed` partitions unavailable. Each use of such a topic tries to open it again.
 pub(super) fn set_aside(catalog: &Catalog, failed: &[(TopicPartition, kseg_log::Error)]) -> Result<()> {
@@ -25,7 +25,9 @@ pub(super) fn set_aside(catalog: &Catalog, failed: &[(TopicPartition, kseg_log::
         let entry = catalog.dir.topic(name)?;
         let (id, count) = entry.map_or((Uuid::ZERO, 1), |entry| (entry.id, entry.partitions));
         let state = |index| claimed.get(&TopicPartition::new(name, index)).copied().unwrap_or_default();
-        let logs: Vec<ClosedLog> = (0..count).map(state).collect();
+        // A count above the limit need not have a folder for each partition.
+        let count_max = claimed.len().max(TopicConfig::MAX_PARTITIONS as usize);
+        let logs: Vec<ClosedLog> = (0..count).take(count_max).map(state).collect();
 
         catalog
             .add_dormant(name.clone(), Dormant { id, logs, is_compacted: false, failed_in_recovery: true });

@@ -13,7 +13,7 @@ use kseg_log::{DirContents, DirKind, LogDir, LogReader, Offset, Uuid};
 use crate::convert::{at_offset, to_timestamp};
 use crate::error::{Error, Result};
 use crate::read::reader::cursor::{Cursor, read_error};
-use crate::read::reader::{Reader, StoredRecord, record_at};
+use crate::read::reader::{Reader, StoredRecord, copy_at, record_at};
 use crate::read::tail::Tail;
 use crate::space::offload::not_attached;
 use crate::topics::positions;
@@ -206,8 +206,8 @@ impl ReadOnlyPartition {
     /// # Errors
     /// [`Error::Storage`] if the files cannot be read, or records are lost or corrupt.
     pub fn get(&self, offset: u64) -> Result<Option<StoredRecord>> {
-        let cursor = self.open_at(offset).map(|log| Cursor::read_only(log, self.backend.clone()));
-        record_at(offset, cursor, |record| record.into())
+        let cursor = || self.open_at(offset).map(|log| Cursor::read_only(log, self.backend.clone()));
+        copy_at(offset, record_at(offset, cursor(), |record| record.try_copy())?, cursor)
     }
 
     /// Returns a blocking iterator over the records from `offset` on, including future ones.

@@ -97,7 +97,7 @@ impl Partition {
     /// # Errors
     /// Fails if the store is closed, or if the batch is corrupt or cannot be read.
     pub fn get(&self, offset: u64) -> Result<Option<StoredRecord>> {
-        self.get_with(offset, |record| record.into())
+        copy_at(offset, self.get_with(offset, |record| record.try_copy())?, || self.lookup_cursor(offset))
     }
 
     /// Works like [`get`](Self::get) without blocking the thread. Concurrent calls read from the disk concurrently.
@@ -109,9 +109,10 @@ impl Partition {
     /// # Errors
     /// The same as [`get`](Self::get).
     pub async fn get_async(&self, offset: u64) -> Result<Option<StoredRecord>> {
-        let found = try_record_async(self.log(), to_offset(offset), |record| RecordRef(record).into()).await;
-        if found.is_some() {
-            return Ok(found);
+        let found =
+            try_record_async(self.log(), to_offset(offset), |record| RecordRef(record).try_copy()).await;
+        if let Some(Ok(record)) = found {
+            return Ok(Some(record));
         }
 
         match self.first_from(offset).await {
@@ -139,7 +140,7 @@ impl Partition {
                 return Ok(None);
             }
         }
-        Ok(cursor.take()?.map(StoredRecord::from))
+        cursor.take_owned()
     }
 
     /// Works like [`get`](Self::get), but passes the record to `f` instead of copying it. No lock is held
@@ -161,7 +162,8 @@ impl Partition {
 
 /// An iterator over the records that a partition held when the reader was created.
 ///
-/// The reader verifies checksums, and holds about 256 KiB plus one batch in memory. It keeps the store open
+/// The reader verifies checksums, and holds about 256 KiB plus one batch in memory. It decompresses up to 16 MiB at a time, or
+/// one larger record. It keeps the store open
 /// if all other handles are dropped, and finishes from the files after [`Store::close`](crate::Store::close).
 /// Reads block on disk I/O; async code should use [`Partition::stream_from`].
 ///
@@ -199,6 +201,14 @@ impl Reader {
         self.cursor.take()
     }
 
+    #[inline(always)]
+    fn next_owned(&mut self) -> Result<Option<StoredRecord>> {
+        if !self.cursor.buffer.has_record() && !self.cursor.advance()? {
+            return Ok(None);
+        }
+        self.cursor.take_owned()
+    }
+
     /// Returns the offset from which reading continues.
     pub fn next_offset(&self) -> u64 {
         self.cursor.position()
@@ -212,10 +222,25 @@ impl Iterator for Reader {
         if self.failed {
             return None;
         }
-        let next = self.next_ref().transpose()?.map(StoredRecord::from);
+        let next = self.next_owned().transpose()?;
         self.failed = next.is_err();
         Some(next)
     }
+}
+
+/// Returns the `copy` of the record at `offset`. If that has failed, a cursor tries again, because its error names the file.
+#[inline]
+pub(crate) fn copy_at(
+    offset: u64,
+    copy: Option<std::result::Result<StoredRecord, kseg_format::DecodeError>>,
+    cursor: impl FnOnce() -> Result<Cursor>,
+) -> Result<Option<StoredRecord>> {
+    if let Ok(record) = copy.transpose() {
+        return Ok(record);
+    }
+
+    let first = Reader::new(cursor()?, None).next_owned()?;
+    Ok(first.filter(|record| record.offset() == offset))
 }
 
 /// Passes the first record of `cursor` to `f` if it is at exactly `offset`.

@@ -59,7 +59,7 @@ impl Tail {
                 return Ok(None);
             }
         }
-        Ok(self.cursor.take()?.map(StoredRecord::from))
+        self.cursor.take_owned()
     }
 
     /// Returns the offset from which reading continues.
@@ -75,7 +75,7 @@ impl Tail {
                 waited => waited?,
             };
         }
-        Ok(self.cursor.take()?.map(StoredRecord::from))
+        self.cursor.take_owned()
     }
 
     /// Waits at the end of the partition. Returns `false` on timeout, and [`Error::Closed`] if no record will follow.

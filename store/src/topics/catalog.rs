@@ -160,13 +160,13 @@ impl Catalog {
     fn open_topic(&self, name: &str, entry: &kseg_log::Topic) -> Result<Arc<TopicState>> {
         // Only a topic created in this directory is known to own all of its partitions.
         let partitions: Box<dyn Iterator<Item = _>> =
-            if entry.id == Uuid::ZERO || self.dir.is_broker_topic(name) {
+            if !TopicConfig::owns_all_partitions(entry) || self.dir.is_broker_topic(name) {
                 Box::new(self.dir.partitions()?.into_iter().filter(|partition| partition.topic == name))
             } else {
                 Box::new((0..entry.partitions).map(|index| TopicPartition::new(name, index)))
             };
         let was_dormant = self.topics.lock().dormant.contains_key(name);
-        if was_dormant && entry.partitions > 1 {
+        if was_dormant && (2..=TopicConfig::MAX_PARTITIONS).contains(&entry.partitions.unsigned_abs()) {
             let all: Vec<_> = (0..entry.partitions).map(|index| TopicPartition::new(name, index)).collect();
             // The loop below reports a partition that fails.
             self.dir

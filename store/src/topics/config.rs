@@ -155,6 +155,13 @@ impl TopicConfig {
         self
     }
 
+    /// Returns whether the saved count of `entry` tells which partitions it has. Otherwise only their folders do.
+    ///
+    /// Release 0.1.5 of the tool saved any count before it began to create the folders.
+    pub(crate) fn owns_all_partitions(entry: &kseg_log::Topic) -> bool {
+        entry.id != kseg_format::Uuid::ZERO && entry.partitions.unsigned_abs() <= Self::MAX_PARTITIONS
+    }
+
     /// Returns the validated partition count. `current` is the count of an existing topic.
     pub(crate) fn partition_count(&self, topic: &str, current: Option<u32>) -> Result<i32> {
         let count = self.partitions.or(current).unwrap_or(1);

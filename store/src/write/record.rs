@@ -1,6 +1,8 @@
 //! Records to append.
 
 use std::borrow::Cow;
+use std::fmt;
+use std::ops::Deref;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -15,6 +17,16 @@ use crate::error::Result;
 pub trait IntoBytes<'a> {
     /// Returns the bytes.
     fn into_cow(self) -> Cow<'a, [u8]>;
+
+    /// Returns a shared buffer, which [`into_cow`](Self::into_cow) would copy, or else `self`. Not part of the stable API.
+    #[doc(hidden)]
+    #[inline]
+    fn into_shared(self) -> std::result::Result<Bytes, Self>
+    where
+        Self: Sized,
+    {
+        Err(self)
+    }
 }
 
 impl<'a, T: AsRef<[u8]> + ?Sized> IntoBytes<'a> for &'a T {
@@ -33,6 +45,10 @@ impl<'a> IntoBytes<'a> for Bytes {
     fn into_cow(self) -> Cow<'a, [u8]> {
         Cow::Owned(self.into())
     }
+
+    fn into_shared(self) -> std::result::Result<Bytes, Self> {
+        Ok(self)
+    }
 }
 
 impl<'a> IntoBytes<'a> for String {
@@ -47,6 +63,56 @@ impl<'a, const N: usize> IntoBytes<'a> for [u8; N] {
     }
 }
 
+/// A key, a value or a part of a header. It is not copied before an append has checked its size.
+#[derive(Clone)]
+enum Field<'a> {
+    Plain(Cow<'a, [u8]>),
+    Shared(Bytes),
+}
+
+impl<'a> Field<'a> {
+    #[inline]
+    fn new(bytes: impl IntoBytes<'a>) -> Self {
+        match bytes.into_shared() {
+            Ok(shared) => Field::Shared(shared),
+            Err(plain) => Field::Plain(plain.into_cow()),
+        }
+    }
+
+    fn into_bytes(self) -> Bytes {
+        match self {
+            Field::Plain(plain) => plain.into_owned().into(),
+            Field::Shared(shared) => shared,
+        }
+    }
+}
+
+impl Deref for Field<'_> {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Field::Plain(plain) => plain,
+            Field::Shared(shared) => shared,
+        }
+    }
+}
+
+impl PartialEq for Field<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl Eq for Field<'_> {}
+
+impl fmt::Debug for Field<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (**self).fmt(f)
+    }
+}
+
 /// A record to append: a value with an optional key, headers and timestamp. `Record::from` converts a record that was read.
 ///
 /// ```
@@ -55,14 +121,14 @@ impl<'a, const N: usize> IntoBytes<'a> for [u8; N] {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Record<'a> {
-    key: Option<Cow<'a, [u8]>>,
-    value: Option<Cow<'a, [u8]>>,
+    key: Option<Field<'a>>,
+    value: Option<Field<'a>>,
     headers: Vec<Header<'a>>,
     timestamp_ms: Option<i64>,
 }
 
 /// A name and a nullable value. A name that another program wrote need not be UTF-8.
-type Header<'a> = (Cow<'a, [u8]>, Option<Cow<'a, [u8]>>);
+type Header<'a> = (Field<'a>, Option<Field<'a>>);
 
 /// The bytes counted for the framing of a record or header.
 const OVERHEAD: usize = 12;
@@ -70,27 +136,27 @@ const OVERHEAD: usize = 12;
 impl<'a> Record<'a> {
     /// Creates a record without a key.
     pub fn new(value: impl IntoBytes<'a>) -> Self {
-        Record { key: None, value: Some(value.into_cow()), headers: Vec::new(), timestamp_ms: None }
+        Record { key: None, value: Some(Field::new(value)), headers: Vec::new(), timestamp_ms: None }
     }
 
     /// Creates a record without a value. In a compacted topic, it deletes `key`.
     pub fn tombstone(key: impl IntoBytes<'a>) -> Self {
-        Record { key: Some(key.into_cow()), value: None, headers: Vec::new(), timestamp_ms: None }
+        Record { key: Some(Field::new(key)), value: None, headers: Vec::new(), timestamp_ms: None }
     }
 
     /// Sets the key. A compacted topic requires one.
     pub fn key(mut self, key: impl IntoBytes<'a>) -> Self {
-        self.key = Some(key.into_cow());
+        self.key = Some(Field::new(key));
         self
     }
 
     /// Adds a header. Names may repeat.
     pub fn header(mut self, name: impl Into<Cow<'a, str>>, value: impl IntoBytes<'a>) -> Self {
         let name = match name.into() {
-            Cow::Borrowed(name) => name.into_cow(),
-            Cow::Owned(name) => name.into_cow(),
+            Cow::Borrowed(name) => Field::new(name),
+            Cow::Owned(name) => Field::new(name),
         };
-        self.headers.push((name, Some(value.into_cow())));
+        self.headers.push((name, Some(Field::new(value))));
         self
     }
 
@@ -115,17 +181,16 @@ impl<'a> Record<'a> {
 
     pub(crate) fn into_owned(self, offset: Offset) -> OwnedRecord {
         let timestamp = Timestamp::from_raw(self.timestamp_or(|| SystemClock.now_ms()).get());
-        let owned = |bytes: Cow<'_, [u8]>| Bytes::from(bytes.into_owned());
         let headers = self
             .headers
             .into_iter()
-            .map(|(name, value)| OwnedHeader { key: owned(name), value: value.map(owned) });
+            .map(|(name, value)| OwnedHeader { key: name.into_bytes(), value: value.map(Field::into_bytes) });
         OwnedRecord {
             offset,
             timestamp,
             sequence: None,
-            key: self.key.map(owned),
-            value: self.value.map(owned),
+            key: self.key.map(Field::into_bytes),
+            value: self.value.map(Field::into_bytes),
             headers: headers.collect(),
         }
     }
@@ -138,9 +203,9 @@ impl<'a> Record<'a> {
         timestamp: Option<Timestamp>,
     ) -> Self {
         Record {
-            key: key.map(B::into_cow),
-            value: value.map(B::into_cow),
-            headers: headers.map(|(name, value)| (name.into_cow(), value.map(B::into_cow))).collect(),
+            key: key.map(Field::new),
+            value: value.map(Field::new),
+            headers: headers.map(|(name, value)| (Field::new(name), value.map(Field::new))).collect(),
             timestamp_ms: Some(Timestamp::to_raw(timestamp)),
         }
     }
@@ -175,7 +240,9 @@ impl<'a> Record<'a> {
         let collected: Vec<_>;
         let mut headers = &[][..];
         if !self.headers.is_empty() {
-            collected = self.headers.iter().map(|(name, value)| (&**name, value.as_deref())).collect();
+            // One header above the limit is enough for the writer to reject the record.
+            let listed = self.headers.iter().take(OwnedRecord::HEADERS_MAX + 1);
+            collected = listed.map(|(name, value)| (&**name, value.as_deref())).collect();
             headers = &collected;
         }
         Ok(batch.try_buffer(Some(timestamp), self.key_bytes(), self.value.as_deref(), headers)?)

@@ -24,6 +24,7 @@ mod kill;
 mod known_losses;
 mod lifecycle;
 mod light_writers;
+mod limits;
 mod losses;
 mod machine;
 mod many_topics;

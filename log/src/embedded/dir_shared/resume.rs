@@ -15,14 +15,13 @@ use kseg_io_backends::Namespace;
 use kseg_segment::ResumePoint;
 
 use crate::error::Result;
+use crate::file_limits;
 use crate::formats::manifest::{Change, ManifestWriter, PartitionClaim};
 use crate::own_files::OLD_RESUME_POINTS;
 
 use crate::sync::{AtomicU64, Mutex, Ordering};
 
 const MAGIC: &[u8; 12] = b"ksegrsme\0\0\0\x01";
-/// The size limit for reading the file. It has room for a million partitions.
-const SIZE_MAX: u64 = 128 << 20;
 /// The longest time for which appended bytes wait for a resume point.
 const AGE_MAX_MS: u64 = 30_000;
 const HAS_POINT: u8 = 1;
@@ -115,8 +114,8 @@ impl ResumePoints {
         let path = dir.join(OLD_RESUME_POINTS);
         let old_file = names.stat(&path)?;
         let table = match &old_file {
-            Some(stat) if stat.len > SIZE_MAX => None,
-            Some(_) => names.read(&path, SIZE_MAX)?.as_deref().and_then(decode),
+            Some(stat) if stat.len > file_limits::OLD_RESUME_POINTS.size_max() => None,
+            Some(_) => file_limits::OLD_RESUME_POINTS.read(names, &path)?.as_deref().and_then(decode),
             None => manifest.read(|manifest| decode(&manifest.resume_points)),
         };
 

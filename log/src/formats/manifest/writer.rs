@@ -29,6 +29,7 @@ use kseg_journal::Mark;
 use super::codec::{self, HEADER_LEN};
 use super::{Accepted, Change, JOURNALLED_MAX, Manifest, Stored};
 use crate::error::{Error, Result};
+use crate::file_limits;
 use crate::own_files::{MANIFEST, OUTDATED_MANIFEST};
 use crate::sync::Mutex;
 
@@ -321,7 +322,7 @@ impl ManifestWriter {
         state.sequence = state.sequence.saturating_add(1);
 
         let bytes = codec::encode_with_losses(state.sequence, &state.manifest);
-        self.backend.names().replace(&self.path, &bytes)?;
+        file_limits::MANIFEST.replace(self.backend.names(), &self.path, &bytes)?;
 
         state.front_losses = state.manifest.accepted.clone();
         state.snapshot_len = bytes.len() as u64;

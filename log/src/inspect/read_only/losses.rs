@@ -22,6 +22,7 @@ use super::scanner::Scanner;
 use super::snapshot::{DirSnapshot, FolderState, LOADS, Stamp, take_left_over};
 use crate::embedded::journal::parked;
 use crate::error::{Error, Result};
+use crate::file_limits;
 use crate::formats::manifest::{Manifest, PartitionClaim, SegmentClaim, TopicClaim};
 use crate::kafka::config::topics_file::Topics;
 use crate::kafka::partition::metadata::read_topic_id;
@@ -31,7 +32,6 @@ use crate::own_files::{MANIFEST, TOPICS};
 
 /// The advice after every loss.
 pub(crate) const REMEDY: &str = "put the file back, or accept the loss with `kseg repair`";
-const EPOCHS_SIZE_MAX: u64 = 64 << 20;
 
 /// Data that a store must have and lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -415,7 +415,7 @@ pub(crate) fn is_claimed(backend: &dyn Backend, folder: &Path, segment: &Segment
 
 /// Returns the start of the oldest leader epoch. Every writer advances it with the log start offset.
 pub(crate) fn first_epoch_start(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset>> {
-    let bytes = backend.names().read(&folder.join(LEADER_EPOCHS), EPOCHS_SIZE_MAX)?;
+    let bytes = file_limits::CHECKPOINT.read(backend.names(), &folder.join(LEADER_EPOCHS))?;
     let epochs = parse_epochs(&bytes.unwrap_or_default()).unwrap_or_default();
     Ok(epochs.first().map(|epoch| epoch.start_offset))
 }

@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use super::LogConfig;
 use super::resolved::{COMPACTION_KEYS, POLICY, RETENTION_KEYS, Settings, pairs};
 use crate::error::{Error, Result};
+use crate::file_limits;
 use crate::own_files::SETTINGS;
 
-const SIZE_MAX: u64 = 1024 * 1024;
 const VERSION: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
@@ -94,7 +94,7 @@ impl FolderSettings {
 /// [`Error::Metadata`] if the file is damaged, and [`Error::Io`].
 pub(crate) fn read(backend: &dyn Backend, folder: &Path) -> Result<Settings> {
     let path = folder.join(SETTINGS);
-    let Some(bytes) = backend.names().read(&path, SIZE_MAX)? else { return Ok(Settings::new()) };
+    let Some(bytes) = file_limits::SETTINGS.read(backend.names(), &path)? else { return Ok(Settings::new()) };
 
     parse(&bytes).map_err(|cause| {
         let cause = format!("{cause}; restore the file, or remove it and open the log with its settings");
@@ -120,7 +120,7 @@ fn write(backend: &dyn Backend, folder: &Path, settings: &Settings) -> Result<()
     let mut text = serde_json::to_vec_pretty(&file).expect("strings and numbers are valid JSON");
     text.push(b'\n');
 
-    Ok(backend.names().replace(&folder.join(SETTINGS), &text)?)
+    Ok(file_limits::SETTINGS.replace(backend.names(), &folder.join(SETTINGS), &text)?)
 }
 
 /// Returns the CRC-32C of one line `key=value` for each setting, in the order of the keys.

@@ -14,10 +14,10 @@ use super::LogConfig;
 use super::resolved::{COMPACTION_KEYS, KAFKA_RETENTION_MS, POLICY, RETENTION_KEYS, Settings, pairs};
 use super::topic_changes::{ChangeLog, TOPIC_CHANGES};
 use crate::error::{Error, Result};
+use crate::file_limits;
 use crate::own_files;
 
 pub(crate) const CONFIG_FILE: &str = own_files::CONFIG;
-const SIZE_MAX: u64 = 64 * 1024 * 1024;
 const VERSION: u32 = 1;
 /// The shortest retention time that is saved among the directory defaults.
 const SAVED_RETENTION_MS_MIN: i64 = 7 * 24 * 60 * 60 * 1000;
@@ -147,10 +147,10 @@ impl Default for SavedConfig {
 /// Fails if a file cannot be read, or if there are logged changes and a file is malformed.
 pub fn read_config_file(backend: &dyn Backend, dir: &Path) -> Result<Option<Vec<u8>>> {
     // A writer replaces the file before it removes the log, so this order misses no change.
-    let changes = backend.names().read(&dir.join(TOPIC_CHANGES), SIZE_MAX)?;
+    let changes = file_limits::TOPICS.read(backend.names(), &dir.join(TOPIC_CHANGES))?;
     let logged = ChangeLog::parse_saved(&changes.unwrap_or_default(), dir)?;
     if logged.is_empty() {
-        return Ok(backend.names().read(&dir.join(CONFIG_FILE), SIZE_MAX)?);
+        return Ok(file_limits::TOPICS.read(backend.names(), &dir.join(CONFIG_FILE))?);
     }
 
     let mut saved = SavedConfig::read(backend, dir)?;
@@ -167,7 +167,7 @@ impl SavedConfig {
     /// Reads the file alone. The change log can have newer entries, but no defaults.
     pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<Self> {
         let path = dir.join(CONFIG_FILE);
-        let Some(bytes) = backend.names().read(&path, SIZE_MAX)? else {
+        let Some(bytes) = file_limits::TOPICS.read(backend.names(), &path)? else {
             return Ok(Self::default());
         };
         let invalid = |what| Error::Topics { path: path.clone(), what };
@@ -192,10 +192,13 @@ impl SavedConfig {
         Ok(backend.names().replace(&dir.join(CONFIG_FILE), &self.to_bytes(dir)?)?)
     }
 
-    fn to_bytes(&self, dir: &Path) -> Result<Vec<u8>> {
+    /// Returns the contents of the file in `dir`, unless they exceed its limit.
+    pub(super) fn to_bytes(&self, dir: &Path) -> Result<Vec<u8>> {
         let mut text = serde_json::to_vec_pretty(self)
             .map_err(|error| Error::Topics { path: dir.join(CONFIG_FILE), what: error.to_string() })?;
         text.push(b'\n');
+
+        file_limits::TOPICS.check(&dir.join(CONFIG_FILE), text.len() as u64)?;
         Ok(text)
     }
 

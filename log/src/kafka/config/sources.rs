@@ -11,9 +11,8 @@ use super::hidden_encodings::{has_own_broker_epoch, seal_in_marker};
 use super::resolved::Settings;
 use super::{BrokerConfig, ClusterMetadata};
 use crate::error::{Error, Result, refuse_newer};
+use crate::file_limits;
 use crate::kafka::topic_name::CLUSTER_METADATA_TOPIC;
-
-const FILE_SIZE_MAX: u64 = 4 * 1024 * 1024;
 
 /// Configuration sources outside a data directory.
 #[derive(Clone, Debug, Default)]
@@ -62,7 +61,7 @@ pub(super) struct BrokerSources {
 
 /// Returns whether `dir` contains a file that only a broker writes.
 pub(crate) fn has_broker_files(backend: &dyn Backend, dir: &Path) -> Result<bool> {
-    let marker = backend.names().read(&dir.join(CleanShutdown::FILE_NAME), FILE_SIZE_MAX)?;
+    let marker = file_limits::PROPERTIES.read(backend.names(), &dir.join(CleanShutdown::FILE_NAME))?;
     is_broker_dir(|name| Ok(backend.names().stat(&dir.join(name))?.is_some()), marker.as_deref())
 }
 
@@ -88,7 +87,7 @@ impl BrokerSources {
             refuse_newer(&path, &bytes)?;
             MetaProperties::parse(&bytes).map_err(|source| Error::SmallFile { path: path.clone(), source })
         };
-        match backend.names().read(&path, FILE_SIZE_MAX)?.map(parse) {
+        match file_limits::PROPERTIES.read(backend.names(), &path)?.map(parse) {
             Some(Ok(meta)) => {
                 broker.is_zookeeper = meta.version == 0 && meta.node_id.is_some();
                 (broker.cluster_id, broker.node_id) = (meta.cluster_id, meta.node_id);
@@ -113,8 +112,9 @@ impl BrokerSources {
     }
 
     fn read_server_properties(&mut self, backend: &dyn Backend, path: &Path) -> Result<()> {
-        let bytes =
-            backend.names().read(path, FILE_SIZE_MAX)?.ok_or_else(|| invalid(path, "no such file"))?;
+        let bytes = file_limits::PROPERTIES
+            .read(backend.names(), path)?
+            .ok_or_else(|| invalid(path, "no such file"))?;
         let properties = parse_properties(&bytes);
         // Any text parses as Java properties, and the wrong file would make Kafka's defaults look confirmed.
         let is_broker_key = |key: &String| {

@@ -8,7 +8,7 @@ use kseg_format::{Offset, TopicPartition, parse_epochs, parse_offsets};
 use kseg_io_backends::Backend;
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
-const FILE_SIZE_MAX: u64 = 64 * 1024 * 1024;
+use crate::file_limits;
 
 /// The traces of tiered storage in one partition. Unreadable files leave none; opening the log reports them.
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,5 +45,5 @@ pub(super) fn log_starts(backend: &dyn Backend, dir: &Path) -> BTreeMap<TopicPar
 }
 
 fn read(backend: &dyn Backend, path: &Path) -> Vec<u8> {
-    backend.names().read(path, FILE_SIZE_MAX).ok().flatten().unwrap_or_default()
+    file_limits::CHECKPOINT.read(backend.names(), path).ok().flatten().unwrap_or_default()
 }

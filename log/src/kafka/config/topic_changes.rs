@@ -32,13 +32,16 @@ use super::LogConfig;
 use super::hidden_encodings::{IDENTITY, SEAL, number_json, parse_number};
 use super::saved::SavedConfig;
 use super::saved_change::SavedChange;
-use super::topics_file::{Entry, SIZE_MAX, Topics};
+use super::topics_file::{Entry, Topics};
 use crate::error::{Error, Result};
+use crate::file_limits;
 use crate::own_files;
 
 pub(crate) const TOPIC_CHANGES: &str = own_files::TOPIC_CHANGES;
 /// The number of entries up to which every change rewrites its file.
 pub(super) const REWRITE_MAX: usize = 64;
+/// The most bytes that a merge adds to its indented files for each byte of a line.
+const MERGED_PER_BYTE: u64 = 4;
 
 /// The JSON of a line: the name of a topic, its entry, and the changed entries of `kseg-config.json`.
 #[derive(Serialize, Deserialize)]
@@ -47,6 +50,21 @@ struct Line(
     Option<Entry>,
     #[serde(default, skip_serializing_if = "SavedChange::is_empty")] SavedChange,
 );
+
+impl Line {
+    fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("strings and numbers are valid JSON")
+    }
+}
+
+/// Subtracts the growth for the line `json` from the `room` of a file. If that is used up, measures the file's new `contents`.
+fn take_room(room: &mut u64, json: &str, contents: impl FnOnce() -> Result<Vec<u8>>) -> Result<()> {
+    *room = match room.checked_sub(MERGED_PER_BYTE * json.len() as u64) {
+        Some(left) => left,
+        None => file_limits::TOPICS.size_max() - contents()?.len() as u64,
+    };
+    Ok(())
+}
 
 /// The state of the file.
 #[derive(Clone, Debug, Default)]
@@ -76,6 +94,9 @@ pub(crate) struct ChangeLog {
     seal: Option<u64>,
     /// The latest identity in the file.
     identity: Option<u64>,
+    /// Lower bounds on the bytes by which `kseg-topics.json` and `kseg-config.json` can grow after a merge.
+    topics_room: u64,
+    saved_room: u64,
 }
 
 impl ChangeLog {
@@ -135,7 +156,27 @@ impl ChangeLog {
             log.lines += usize::from(identity.is_none());
             log.len += line.len() as u64;
         }
+
+        let merged_len = topics_file.map_or(0, <[u8]>::len) as u64 + MERGED_PER_BYTE * log.len;
+        log.topics_room = file_limits::TOPICS.size_max().saturating_sub(merged_len);
         Ok((log, logged))
+    }
+
+    /// Fails if `topics`, in which the topic `name` has changed, no longer fit in their file. A merge would notice too late.
+    pub(crate) fn admit_topic(&mut self, dir: &Path, topics: &Topics, name: &str) -> Result<()> {
+        let Some(topic) = topics.0.get(name) else { return Ok(()) };
+        let json = Line(Some(name.to_owned()), Some(Entry::of(topic)), SavedChange::default()).to_json();
+        take_room(&mut self.topics_room, &json, || topics.to_bytes(dir))
+    }
+
+    /// Fails if `saved`, to which `change` has led, no longer fits in its file.
+    pub(crate) fn admit_saved(&mut self, dir: &Path, saved: &SavedConfig, change: SavedChange) -> Result<()> {
+        take_room(&mut self.saved_room, &Line(None, None, change).to_json(), || saved.to_bytes(dir))
+    }
+
+    /// Notes that `kseg-config.json` changes without [`admit_saved`](Self::admit_saved).
+    pub(crate) fn forget_saved_room(&mut self) {
+        self.saved_room = 0;
     }
 
     /// Returns the changes to `kseg-config.json` in the file of the directory `dir`. Damage matters only if there are any.
@@ -338,7 +379,11 @@ impl ChangeLog {
         saved: &SavedConfig,
     ) -> Result<()> {
         let is_long = self.lines.max(self.saved_entries) >= self.listed + self.saved_listed;
-        if is_long || self.len >= SIZE_MAX / 2 { self.merge(backend, dir, topics, saved) } else { Ok(()) }
+        if is_long || self.len >= file_limits::TOPICS.size_max() / 2 {
+            self.merge(backend, dir, topics, saved)
+        } else {
+            Ok(())
+        }
     }
 
     /// Durably saves `topics` to `kseg-topics.json` alone. `saved` replaces the logged changes to `kseg-config.json`, if any.
@@ -370,6 +415,8 @@ impl ChangeLog {
             has_topics_file: true,
             is_removable: self.is_removable,
             checksum: self.checksum,
+            topics_room: self.topics_room,
+            saved_room: self.saved_room,
             ..ChangeLog::default()
         };
         if let (Some(sequence), Some(identity)) = (seal, self.identity) {
@@ -429,8 +476,7 @@ impl ChangeLog {
     ) -> Result<()> {
         let saved_entries = change.len();
         let entry = name.and_then(|name| topics.0.get(name)).map(Entry::of);
-        let json = serde_json::to_string(&Line(name.map(str::to_owned), entry, change))
-            .map_err(|error| Error::Topics { path: dir.join(TOPIC_CHANGES), what: error.to_string() })?;
+        let json = Line(name.map(str::to_owned), entry, change).to_json();
 
         self.append_lines(backend, dir, line(&json))?;
         self.lines += 1;
@@ -441,6 +487,7 @@ impl ChangeLog {
     fn append_lines(&mut self, backend: &dyn Backend, dir: &Path, line: Bytes) -> Result<()> {
         let path = dir.join(TOPIC_CHANGES);
         let end = self.len + line.len() as u64;
+        file_limits::TOPICS.check(&path, end)?;
 
         // An appender may preallocate, which on a full disk would use up a store's reserve.
         let file = backend.open(&path, OpenHow::Create)?;

@@ -22,6 +22,7 @@ use super::hidden_encodings::checksum_line;
 use super::saved_change::SavedChange;
 use super::topic_changes::{self, ChangeLog};
 use crate::error::{Error, Result, TopicProblem};
+use crate::file_limits;
 use crate::kafka::config::LogConfig;
 use crate::kafka::topic_name::{check_topic_name, topic_names_collide};
 use crate::order;
@@ -30,9 +31,11 @@ use crate::runtime::random::unique;
 
 /// The file's name.
 pub(crate) const TOPICS: &str = own_files::TOPICS;
-/// The size limit for reading the file, ample for 100,000 topics.
-pub(super) const SIZE_MAX: u64 = 64 * 1024 * 1024;
 const VERSION: u32 = 1;
+/// The longest value of a new setting in bytes, as in Kafka.
+const VALUE_LEN_MAX: usize = i16::MAX as usize;
+/// The largest new partition count. The checkpoints of a directory have room for that many, whatever their name.
+const PARTITIONS_MAX: i32 = 200_000;
 
 /// The id, partition count and configuration of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +50,7 @@ pub struct Topic {
 }
 
 impl Topic {
-    /// Creates a topic with a random id. Fails if `partitions` is below 1.
+    /// Creates a topic with a random id. Fails if `partitions` is out of range or a value is too long.
     pub(crate) fn new<'a>(
         name: &str,
         partitions: i32,
@@ -56,7 +59,9 @@ impl Topic {
         if partitions < 1 {
             return Err(problem(name, TopicProblem::Partitions { asked: partitions, at_least: 1 }));
         }
-        let config = config.into_iter().map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
+        check_partition_count(name, partitions)?;
+
+        let config = copy_settings(name, config)?;
         Ok(Topic { id: new_id(), partitions, config })
     }
 
@@ -78,7 +83,7 @@ impl Topic {
         unset: impl IntoIterator<Item = &'a str>,
         defaults: &LogConfig,
     ) -> Result<Topic> {
-        self.config.extend(set.into_iter().map(|(k, v)| (k.to_owned(), v.to_owned())));
+        self.config.extend(copy_settings(name, set)?);
         for key in unset {
             if self.config.remove(key).is_none() {
                 return Err(problem(name, TopicProblem::NoSuchKey { key: key.to_owned() }));
@@ -87,6 +92,34 @@ impl Topic {
         self.log_config(defaults)?;
         Ok(self)
     }
+}
+
+/// Fails if the topic `name` may not get `count` partitions. A count that is already saved is not checked.
+pub(crate) fn check_partition_count(name: &str, count: i32) -> Result<()> {
+    if count > PARTITIONS_MAX {
+        let what = format!("topic {name}: expected at most {PARTITIONS_MAX} partitions, found {count}");
+        return Err(Error::InvalidArgument { what });
+    }
+    Ok(())
+}
+
+/// Copies new settings of the topic `name`, unless one is too long.
+fn copy_settings<'a>(
+    name: &str,
+    pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> Result<BTreeMap<String, String>> {
+    let mut settings = BTreeMap::new();
+    for (key, value) in pairs {
+        let len = key.len().max(value.len());
+        if len > VALUE_LEN_MAX {
+            let what = format!(
+                "topic {name}: the setting {key:.80} has {len} bytes, which exceeds the limit of {VALUE_LEN_MAX}"
+            );
+            return Err(Error::InvalidArgument { what });
+        }
+        settings.insert(key.to_owned(), value.to_owned());
+    }
+    Ok(settings)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -148,8 +181,8 @@ impl Topics {
         defaults: &LogConfig,
     ) -> Result<(Topics, ChangeLog, SavedChange)> {
         // A writer replaces the file before it removes the log, so this order misses no change.
-        let changes = backend.names().read(&dir.join(topic_changes::TOPIC_CHANGES), SIZE_MAX)?;
-        let file = backend.names().read(&dir.join(TOPICS), SIZE_MAX)?;
+        let changes = file_limits::TOPICS.read(backend.names(), &dir.join(topic_changes::TOPIC_CHANGES))?;
+        let file = file_limits::TOPICS.read(backend.names(), &dir.join(TOPICS))?;
         Topics::parse_with_saved(file.as_deref(), changes.as_deref(), dir, defaults)
     }
 
@@ -216,7 +249,7 @@ impl Topics {
         Ok(crc32c::crc32c(&bytes))
     }
 
-    /// Returns the contents of the file in `dir`.
+    /// Returns the contents of the file in `dir`, unless they exceed its limit.
     pub(crate) fn to_bytes(&self, dir: &Path) -> Result<Vec<u8>> {
         let topics = order::collect_map(self.0.iter().map(|(name, topic)| (name.clone(), Entry::of(topic))));
         let path = dir.join(TOPICS);
@@ -224,6 +257,8 @@ impl Topics {
             .map_err(|e| Error::Topics { path: path.clone(), what: e.to_string() })?;
         text.push(b'\n');
         text.extend(checksum_line(&text));
+
+        file_limits::TOPICS.check(&path, text.len() as u64)?;
         Ok(text)
     }
 

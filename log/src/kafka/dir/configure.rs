@@ -56,6 +56,11 @@ impl DirInner {
             (config.saved.defaults.clone(), config.saved.has_folder_settings);
 
         let result = change(&mut config).and_then(|value| {
+            let ConfigResolver { topics, change_log, undo, .. } = &mut *config;
+            for (name, _) in undo.iter() {
+                change_log.admit_topic(&self.path, topics, name)?;
+            }
+
             let has_new_defaults =
                 config.saved.defaults != defaults || config.saved.has_folder_settings != had_folder_settings;
             let has_new_entries = !config.undo_saved.is_empty();
@@ -95,6 +100,8 @@ impl DirInner {
             return Ok(false);
         }
 
+        change_log.admit_saved(&self.path, saved, undo_saved.differences_in(saved))?;
+
         let name = undo.first().map(|(name, _)| name.as_str());
         match change_log.append_saved(
             backend,
@@ -117,6 +124,7 @@ impl DirInner {
     /// Saves the current change by replacing `kseg-config.json`, which has the values `on_disk`.
     fn rewrite_saved(&self, config: &mut ConfigResolver, mut on_disk: SavedConfig) -> Result<()> {
         let backend = &*self.options.backend;
+        config.change_log.forget_saved_room();
         if config.change_log.has_saved_entries() {
             // The logged entries would override the new file.
             let mut topics = config.topics.clone();

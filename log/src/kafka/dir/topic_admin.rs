@@ -12,7 +12,7 @@ use super::{DirInner, LogDir};
 use crate::embedded::hooks;
 use crate::error::{Error, Result, TopicProblem};
 use crate::kafka::config::LogConfig;
-use crate::kafka::config::topics_file::{TOPICS, Topic, problem};
+use crate::kafka::config::topics_file::{TOPICS, Topic, check_partition_count, problem};
 use crate::kafka::dir_shared::DirCheckpoints;
 
 use crate::kafka::topic_name::{DirKind, check_topic_name};
@@ -181,6 +181,7 @@ impl LogDir {
                     let at_least = before.saturating_add(1);
                     return Err(problem(name, TopicProblem::Partitions { asked, at_least }));
                 }
+                check_partition_count(name, asked)?;
                 topic.partitions = asked;
             }
             config.save_altered_topic(name, &topic, &keys);

@@ -1,6 +1,6 @@
 //! Notices that one of several data directories has lost all its files, and so its own evidence.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use kseg_format::TopicPartition;
 
@@ -11,18 +11,22 @@ use crate::kafka::dir::LockedDir;
 pub(super) fn check(dirs: &[&LockedDir]) -> Result<()> {
     let Some(empty) = dirs.iter().find(|dir| dir.config().lock().topics.0.is_empty()) else { return Ok(()) };
 
-    let mut expected = BTreeSet::new();
+    let mut counts = BTreeMap::new();
     for dir in dirs {
         for (name, topic) in &dir.config().lock().topics.0 {
-            expected.extend((0..topic.partitions).map(|index| TopicPartition::new(name, index)));
+            let count = counts.entry(name.clone()).or_insert(0);
+            *count = topic.partitions.max(*count);
         }
     }
-    for dir in dirs {
-        let config = dir.config().lock();
-        expected.retain(|partition| config.folder_id(partition).is_none());
-    }
 
-    let Some(partition) = expected.first() else { return Ok(()) };
+    // A saved count can be huge, so the partitions are not collected.
+    let mut expected = counts
+        .iter()
+        .flat_map(|(name, &count)| (0..count).map(move |index| TopicPartition::new(name, index)));
+    let is_missing = |partition: &TopicPartition| {
+        dirs.iter().all(|dir| dir.config().lock().folder_id(partition).is_none())
+    };
+    let Some(partition) = expected.find(is_missing) else { return Ok(()) };
     let cause = format!(
         "this directory is empty, and no other one has partition {partition}; mount or restore it, or open the other \
          directories alone to accept the loss"

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use kseg_format::header_positions::{BASE_OFFSET, EPOCH};
 use kseg_format::{
-    BATCH_OVERHEAD, Batch, BatchOptions, Codec, EncodeError, LeaderEpoch, Offset, Origin, RecordBatchBuilder,
-    Timestamp, TimestampType,
+    BATCH_OVERHEAD, Batch, BatchOptions, Codec, EncodeError, LeaderEpoch, Offset, Origin, OwnedRecord,
+    RecordBatchBuilder, Timestamp, TimestampType,
 };
 
 use crate::error::{Error, Result};
@@ -224,7 +224,7 @@ impl BatchWriter {
     /// A record that the topic does not accept fails alone, and buffered records are kept: [`Error::Validation`] for a missing
     /// key, a timestamp out of range or a record above `max.decompressed.message.bytes`,
     /// [`Error::RecordTooLarge`], [`Error::RecordSetTooLarge`], or [`Error::InvalidArgument`]
-    /// for a negative timestamp. Other errors are those of [`flush`](Self::flush), which also discards the records that were
+    /// for a negative timestamp or too many headers. Sizes are checked before the record is copied. Other errors are those of [`flush`](Self::flush), which also discards the records that were
     /// buffered earlier. The new record is not buffered after any error.
     ///
     /// # Examples
@@ -285,9 +285,11 @@ impl BatchWriter {
         let expansion = if compressed { size / 5 + CODEC_FRAMING_MAX } else { 0 };
         if BATCH_OVERHEAD + size + expansion > self.limits.batch_bytes
             || (compressed && size > self.record_size_max)
+            || headers.len() > OwnedRecord::HEADERS_MAX
             || (self.limits.key_required && key.is_none())
             || timestamp.is_some_and(|timestamp| !self.limits.timestamps.contains(&timestamp.get()))
         {
+            self.log.inner.check_before_copy(self.options.codec, key, value, headers)?;
             self.validate(|alone| alone.append(timestamp, key, value, headers).map(drop))?;
         }
         let size_max = self.options.batch_size.min(self.limits.batch_bytes);

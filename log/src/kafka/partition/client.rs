@@ -1,7 +1,7 @@
-//! Appends of batches from untrusted clients.
+//! Appends of batches from untrusted clients, and the limits on a record.
 
 use bytes::BytesMut;
-use kseg_format::{Batches, LeaderEpoch, Origin};
+use kseg_format::{Batches, Codec, LeaderEpoch, Origin, OwnedRecord, RecordBatchBuilder, ValidationError};
 
 use crate::error::{Error, PolicyReason, Result};
 use crate::kafka::config::RECORD_SIZE_MAX;
@@ -10,6 +10,9 @@ use crate::kafka::partition::{Inner, Log};
 use crate::kafka::producer::TransactionRequest;
 use crate::own_files::POSITIONS_TOPIC;
 use crate::sync::Ordering;
+
+/// The default limit on a record that this crate compresses, unless `max.message.bytes` is larger.
+pub(super) const UNCOMPRESSED_BYTES: usize = 32 << 20;
 
 /// # Serving producers
 impl Log {
@@ -62,6 +65,55 @@ impl Inner {
     pub(crate) fn record_size_max(&self) -> usize {
         // Relaxed: the value publishes no other data.
         self.record_size_max.load(Ordering::Relaxed) as usize
+    }
+
+    /// Rejects a record that cannot be stored in a batch with `codec`, whatever its contents. Nothing is copied.
+    #[cold]
+    pub(super) fn check_before_copy(
+        &self,
+        codec: Codec,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: &[(&[u8], Option<&[u8]>)],
+    ) -> Result<()> {
+        let (record_size, batch_size) = RecordBatchBuilder::sizes_alone(key, value, headers);
+        let checked = self.check_uncompressed_size(codec, record_size, batch_size);
+        if checked.is_err() {
+            self.meter(batch_size, &checked);
+            return checked;
+        }
+
+        if headers.len() > OwnedRecord::HEADERS_MAX {
+            let what =
+                format!("{}: a record has at most {} headers", self.dir.display(), OwnedRecord::HEADERS_MAX);
+            return Err(Error::InvalidArgument { what });
+        }
+        Ok(())
+    }
+
+    fn check_uncompressed_size(&self, codec: Codec, record_size: usize, batch_size: usize) -> Result<()> {
+        let batch_size_max = usize::try_from(self.batch_size_max()).unwrap_or(usize::MAX);
+        if codec != Codec::None {
+            let limit = match self.record_size_max() {
+                RECORD_SIZE_MAX.. => batch_size_max.max(UNCOMPRESSED_BYTES),
+                chosen => chosen,
+            };
+            if record_size > limit {
+                return Err(self.invalid(ValidationError::RecordSize { size: record_size, limit }));
+            }
+            return Ok(());
+        }
+
+        if batch_size > batch_size_max {
+            return Err(self.too_large(batch_size));
+        }
+        let config = self.config();
+        let is_recompressed = config.compression_type.codec().is_some_and(|codec| codec != Codec::None);
+        let segment_size_max = u64::try_from(config.segment_size_max()).unwrap_or(0);
+        if !is_recompressed && batch_size as u64 > segment_size_max {
+            return Err(self.set_too_large(batch_size, segment_size_max));
+        }
+        Ok(())
     }
 
     /// Enforces `max.decompressed.message.bytes`, decompressing at most `batch_limit` bytes of each batch.

@@ -14,6 +14,7 @@ use kseg_format::{LeaderEpoch, Offset, print_epochs};
 use kseg_io_backends::{Op, OpenHow, Verdict};
 
 use crate::error::{Error, Result};
+use crate::file_limits;
 use crate::kafka::leader_epoch::{EPOCH_JUMP_MAX, EpochEnd, FileWrite, LeaderEpochCache};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::{Inner, Log, Writer};
@@ -74,7 +75,7 @@ impl Inner {
 
         if let Some(text) = text {
             *stored = None;
-            self.backend.names().replace(&self.dir.join(LEADER_EPOCHS), &text)?;
+            file_limits::CHECKPOINT.replace(self.backend.names(), &self.dir.join(LEADER_EPOCHS), &text)?;
             *stored = Some(version);
         }
 

@@ -9,12 +9,10 @@ use kseg_io_backends::Namespace;
 use tracing::warn;
 
 use crate::error::{Result, refuse_newer};
+use crate::file_limits;
 
 /// Kafka's checkpoints of offsets.
 pub(crate) const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
-
-/// The maximum file size to read, ample for a million partitions.
-const SIZE_MAX: u64 = 512 * 1024 * 1024;
 
 /// The free space below which a disk counts as full.
 const SPACE_MIN: u64 = 16 << 20;
@@ -54,7 +52,7 @@ impl OffsetCheckpoint {
     /// # Errors
     /// [`Error::Io`](crate::Error::Io) if the read fails, or [`Error::Newer`](crate::Error::Newer).
     pub fn read(&mut self, names: &dyn Namespace) -> Result<BTreeMap<TopicPartition, Offset>> {
-        let bytes = names.read(&self.path, SIZE_MAX)?.unwrap_or_default();
+        let bytes = file_limits::CHECKPOINT.read(names, &self.path)?.unwrap_or_default();
         match parse_offsets(&bytes) {
             Ok(offsets) => {
                 self.damage = None;
@@ -85,7 +83,7 @@ impl OffsetCheckpoint {
         if self.damage.is_some() {
             keep(names, &self.path)?;
         }
-        names.replace(&self.path, &print_offsets(offsets))?;
+        file_limits::CHECKPOINT.replace(names, &self.path, &print_offsets(offsets))?;
         self.damage = None;
         Ok(())
     }
@@ -102,9 +100,12 @@ impl OffsetCheckpoint {
             return self.write(names, entries);
         }
 
+        let text = print_offsets(entries);
+        file_limits::CHECKPOINT.check(&self.path, text.len() as u64)?;
+
         let temporary = self.path.with_extension("tmp");
         names.remove(&temporary)?;
-        names.write(&temporary, &print_offsets(entries), true)?;
+        names.write(&temporary, &text, true)?;
         Ok(names.rename(&temporary, &self.path)?)
     }
 
@@ -148,7 +149,7 @@ impl OffsetCheckpoint {
 
 /// Makes a durable backup of the file, unless an identical backup exists.
 fn keep(names: &dyn Namespace, path: &Path) -> Result<()> {
-    let Some(bytes) = names.read(path, SIZE_MAX)? else { return Ok(()) };
+    let Some(bytes) = names.read(path, file_limits::CHECKPOINT.size_max())? else { return Ok(()) };
     let mut number: u64 = 0;
     loop {
         let mut name = path.as_os_str().to_os_string();
@@ -161,7 +162,7 @@ fn keep(names: &dyn Namespace, path: &Path) -> Result<()> {
             }
             Some(there)
                 if there.len == bytes.len() as u64
-                    && names.read(&kept, SIZE_MAX)?.as_deref() == Some(&bytes) => {}
+                    && names.read(&kept, file_limits::CHECKPOINT.size_max())?.as_deref() == Some(&bytes) => {}
             Some(_) => {
                 number += 1;
                 continue;

@@ -57,6 +57,7 @@ use tracing::info;
 
 use crate::embedded::hooks;
 use crate::error::{Error, Result, refuse_newer};
+use crate::file_limits;
 use crate::kafka::config::folder_settings::FolderSettings;
 use crate::kafka::config::{ConfigResolver, LogConfig, RECORD_SIZE_MAX};
 use crate::kafka::dir_shared::DirShared;
@@ -599,10 +600,8 @@ impl Inner {
 pub(crate) const REPAIR_UNFINISHED: &str = own_files::REPAIR_UNFINISHED;
 
 fn read_epochs(backend: &dyn Backend, dir: &Path) -> Result<LeaderEpochCache> {
-    /// A sanity limit on the file size. Each epoch takes at most 32 bytes.
-    const LIMIT: u64 = 64 * 1024 * 1024;
     let path = dir.join(LEADER_EPOCHS);
-    let Some(bytes) = backend.names().read(&path, LIMIT)? else {
+    let Some(bytes) = file_limits::CHECKPOINT.read(backend.names(), &path)? else {
         check_end_of_rolling_log(backend, dir)?;
         return match backend.open(&path, OpenHow::CreateNew) {
             Err(error) if error.verdict() != Verdict::NoSpace => Err(error.into()),

@@ -13,6 +13,7 @@ use kseg_io_backends::{Backend, IoError, Kind, OpenHow, Verdict};
 use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name, persist_cached, persist_marked};
 
 use crate::error::{Error, Result, refuse_newer};
+use crate::file_limits;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::open::parse_padded_name;
@@ -31,9 +32,6 @@ use crate::sync::Ordering;
 pub(crate) const EXPIRATION_MS: i64 = 86_400_000;
 pub(crate) const EXPIRATION_CHECK_MS: u64 = 600_000;
 const TRANSACTION_TIMEOUT_MS_MAX: i64 = 900_000;
-
-/// A sanity limit on the file size. Each producer takes 46 bytes.
-const SNAPSHOT_SIZE_MAX: u64 = i32::MAX as u64;
 
 /// Creates an empty producer state.
 pub(crate) fn no_producers(expiration_ms: i64) -> ProducerState {
@@ -71,13 +69,14 @@ impl SnapshotStore for Snapshots<'_> {
     fn read(&mut self, offset: Offset) -> Result<Vec<u8>> {
         // Treat a missing file as empty. It then fails to parse, and the previous snapshot is tried.
         let path = self.path(offset, Suffix::None);
-        let bytes = self.backend.names().read(&path, SNAPSHOT_SIZE_MAX)?.unwrap_or_default();
+        let bytes = file_limits::SNAPSHOT.read(self.backend.names(), &path)?.unwrap_or_default();
         refuse_newer(&path, &bytes)?;
         Ok(bytes)
     }
 
     fn write(&mut self, offset: Offset, bytes: &[u8], durable: bool) -> Result<()> {
         let (names, path) = (self.backend.names(), self.path(offset, Suffix::None));
+        file_limits::SNAPSHOT.check(&path, bytes.len() as u64)?;
         let written = names.write(&path, bytes, durable);
 
         Ok(written.inspect_err(|error| discard_unsaved(self.backend, &path, error))?)

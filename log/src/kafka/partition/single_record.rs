@@ -11,7 +11,7 @@ use crate::kafka::partition::Log;
 use crate::kafka::partition::append::{AppendInfo, Appended};
 use crate::kafka::producer::TransactionRequest;
 
-/// The size of a key and value above which the thread does not keep the buffers for its next append.
+/// The size of a key and value above which they are checked before the copy, and the thread does not keep its buffers.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// The buffers of an append. Each thread has its own, so an idle log holds none and concurrent appends encode in parallel.
@@ -39,14 +39,18 @@ impl Buffers {
 impl Log {
     /// Implements [`append_record`](Log::append_record).
     pub(crate) fn append_single(&self, key: Option<&[u8]>, value: Option<&[u8]>) -> Result<Offset> {
+        let is_large = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len) > KEPT_BYTES_MAX;
+        if is_large {
+            self.inner.check_before_copy(Codec::None, key, value, &[])?;
+        }
+
         // Both calls fail only in the destructor of another thread-local value.
         let kept = BUFFERS.try_with(Cell::take).ok().flatten();
         let mut buffers = kept.unwrap_or_else(Buffers::new);
 
         let appended = self.append_with(&mut buffers, key, value);
 
-        let size = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
-        if size <= KEPT_BYTES_MAX {
+        if !is_large {
             let _ = BUFFERS.try_with(|slot| slot.set(Some(buffers)));
         }
         Ok(appended?.first_offset.expect("a batch that was appended has an offset"))

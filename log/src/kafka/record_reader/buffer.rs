@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use kseg_format::{
-    AbortedTransaction, Batch, BatchHeader, DecodeError, Expected, Found, Offset, Place, Record,
+    AbortedTransaction, Batch, BatchHeader, DecodeError, Expected, Found, Offset, OwnedRecord, Place, Record,
     RecordCursor, verified_len,
 };
 use kseg_io_backends::IoError;
@@ -111,6 +111,28 @@ impl RecordBuffer {
                 Err(corrupt(&self.path, self.file_position + (self.batch_start - self.origin) as u64, *error))
             }
         }
+    }
+
+    /// Returns a copy of the next record of the current batch. A record that cannot be copied stays the next one.
+    #[inline(always)]
+    pub fn take_owned(&mut self) -> Result<Option<OwnedRecord>, Box<Error>> {
+        let Some(record) = self.take()? else { return Ok(None) };
+        let offset = record.offset();
+        match OwnedRecord::try_copy(record) {
+            Ok(record) => Ok(Some(record)),
+            Err(error) => Err(self.put_back(offset, error)),
+        }
+    }
+
+    /// Makes the next [`advance`](Self::advance) open the current batch again at `offset`, and locates `error`.
+    #[cold]
+    fn put_back(&mut self, offset: Offset, error: DecodeError) -> Box<Error> {
+        self.cursor.clear();
+        self.next_batch = self.batch_start;
+        (self.position, self.batch_end) = (offset, offset);
+        self.allow_overlap();
+
+        corrupt(&self.path, self.file_position + (self.batch_start - self.origin) as u64, error)
     }
 
     /// Moves to a batch that has a record to return. Returns `false` if the buffer is exhausted, or if the next

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use kseg_format::{Batch, Offset, Record};
+use kseg_format::{Batch, Offset, Record, RecordCursor};
 use kseg_segment::Segment;
 
 use crate::embedded::hooks;
-use crate::kafka::partition::read::{DECOMPRESSED_MAX, Isolation};
+use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::{Inner, Log};
 
 /// The place of a readable offset.
@@ -99,7 +99,8 @@ impl Inner {
             return None;
         }
 
-        let mut records = batch.verify().ok()?.records(scratch, DECOMPRESSED_MAX).ok()?;
+        // A reader streams a larger batch.
+        let mut records = batch.verify().ok()?.records(scratch, RecordCursor::BUFFERED_MAX).ok()?;
         if batch.records_count() > Some(batch.last_offset_delta()) {
             records.pass(usize::try_from(offset.get() - batch.base_offset()?.get()).ok()?);
         }

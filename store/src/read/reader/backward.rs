@@ -13,13 +13,15 @@ use crate::{Error, Partition, Result};
 
 /// The size of the records from which a window is split at the next batch.
 const WINDOW_BYTES: u64 = 1 << 20;
+/// The size from which a window is split inside a batch, which is then decoded once for each part.
+const WINDOW_BYTES_MAX: u64 = 32 << 20;
 /// The largest factor by which a window is wider than the one before.
 const GROWTH: u64 = 8;
 
 impl Partition {
     /// Returns the records below `offset`, newest first. Pass [`end_offset`](Self::end_offset) to start with the last one.
     ///
-    /// The iterator reads one batch at first, and holds about 1 MiB of records plus one batch. It blocks on disk I/O. It
+    /// The iterator reads one batch at first, and holds about 1 MiB of records plus up to 32 MiB of one batch. It blocks on disk I/O. It
     /// ends at the start offset, even if that moves meanwhile, and after any error. Compaction may remove unread
     /// records whose keys were written again. After [`Store::close`](crate::Store::close), it returns [`Error::Closed`].
     ///
@@ -71,7 +73,7 @@ impl Backward {
         cursor.end = Some(to_offset(self.end));
         let mut bytes = 0;
         while cursor.position() < self.end {
-            if bytes >= WINDOW_BYTES && !cursor.buffer.has_record() {
+            if bytes >= WINDOW_BYTES && (bytes >= WINDOW_BYTES_MAX || !cursor.buffer.has_record()) {
                 self.splits.push(from);
                 self.records.clear();
                 (from, bytes) = (cursor.position(), 0);
@@ -79,8 +81,7 @@ impl Backward {
             if !cursor.advance()? {
                 break;
             }
-            if let Some(record) = cursor.take()?.filter(|record| record.offset() < self.end) {
-                let record = StoredRecord::from(record);
+            if let Some(record) = cursor.take_owned()?.filter(|record| record.offset() < self.end) {
                 bytes += record.memory_size() as u64;
                 self.records.push(record);
             }

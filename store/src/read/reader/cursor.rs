@@ -11,7 +11,7 @@ use kseg_io_backends::Backend;
 use kseg_log::store_api::{FileSource, LogSource, RecordBuffer, StartedFill, split_reader};
 use kseg_log::{Isolation, LogReader, Offset, ReadError, Uuid};
 
-use super::RecordRef;
+use super::{RecordRef, StoredRecord};
 use crate::ErrorKind;
 use crate::convert::at_offset;
 use crate::error::{Error, Result};
@@ -242,6 +242,15 @@ impl Cursor {
     pub(crate) fn take(&mut self) -> Result<Option<RecordRef<'_>>> {
         match self.buffer.take() {
             Ok(record) => Ok(record.map(RecordRef)),
+            Err(error) => Err(log_error(*error)),
+        }
+    }
+
+    /// Works like [`take`](Self::take), but copies the record. One that cannot be copied stays the next one.
+    #[inline(always)]
+    pub(crate) fn take_owned(&mut self) -> Result<Option<StoredRecord>> {
+        match self.buffer.take_owned() {
+            Ok(record) => Ok(record.map(StoredRecord)),
             Err(error) => Err(log_error(*error)),
         }
     }

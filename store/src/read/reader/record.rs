@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kseg_format::{OwnedRecord, Timestamp};
+use kseg_format::{DecodeError, OwnedRecord, Timestamp};
 
 use crate::Record;
 
@@ -16,6 +16,11 @@ impl<'a> RecordRef<'a> {
     #[doc(hidden)]
     pub fn as_format(&self) -> &kseg_format::Record<'a> {
         &self.0
+    }
+
+    #[inline]
+    pub(in crate::read) fn try_copy(self) -> Result<StoredRecord, DecodeError> {
+        OwnedRecord::try_copy(self.0).map(StoredRecord)
     }
 
     /// Returns the record's offset in its partition.
@@ -123,9 +128,8 @@ impl<'a> From<&'a StoredRecord> for Record<'a> {
 /// Takes the key, value, headers and timestamp unchanged, to append them elsewhere.
 impl From<StoredRecord> for Record<'_> {
     fn from(StoredRecord(record): StoredRecord) -> Self {
-        let owned = |bytes: Option<bytes::Bytes>| bytes.map(Vec::<u8>::from);
-        let headers = record.headers.into_iter().map(|header| (header.key.into(), owned(header.value)));
-        Record::from_parts(owned(record.key), owned(record.value), headers, record.timestamp)
+        let headers = record.headers.into_iter().map(|header| (header.key, header.value));
+        Record::from_parts(record.key, record.value, headers, record.timestamp)
     }
 }
 

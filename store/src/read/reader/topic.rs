@@ -102,7 +102,7 @@ impl TopicReader {
 
             self.in_turn = cursor.advance()?;
             if self.in_turn {
-                return Ok(cursor.take()?.map(|record| (partition.index(), record.into())));
+                return Ok(cursor.take_owned()?.map(|record| (partition.index(), record)));
             }
             self.turns.pop_front();
         }

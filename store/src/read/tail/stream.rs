@@ -171,7 +171,7 @@ impl Stream for RecordStream {
             self.state = match mem::replace(&mut self.state, State::Ended) {
                 State::Buffered(mut cursor) => {
                     if cursor.advance_buffered() {
-                        let record = cursor.take()?.map(StoredRecord::from);
+                        let record = cursor.take_owned()?;
                         if let Some(record) = record.as_ref().filter(|_| self.recent.is_shared()) {
                             self.recent.offer(&record.0);
                         }

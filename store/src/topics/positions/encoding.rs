@@ -1,5 +1,6 @@
 //! The encoding of a numbered table of positions in a file.
 
+use kseg_io_backends::FileLimit;
 use std::fmt::Write;
 
 use kseg_log::own_files::murmur2;
@@ -7,7 +8,7 @@ use kseg_log::own_files::murmur2;
 use crate::write::save::Table;
 
 /// The size limit for reading a file.
-pub(super) const SIZE_MAX: u64 = 256 << 20;
+pub(super) const FILE_LIMIT: FileLimit = FileLimit::new(256 << 20, 16);
 
 pub(super) fn print(sequence: u64, table: &Table) -> String {
     let mut body = format!("{sequence}\n");

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use kseg_io_backends::IoError;
 
-use super::encoding::{SIZE_MAX, parse, print};
+use super::encoding::{FILE_LIMIT, parse, print};
 use crate::space::reserve::Permit;
 use crate::sync::Mutex;
 
@@ -168,7 +168,7 @@ impl Files {
         let mut this = Files { closed: false, backend, dir: dir.to_owned(), sequence: 0, len: 0, named: 0 };
         let mut newest = None;
         for slot in 0..2 {
-            let bytes = this.backend.names().read(&this.path(slot), SIZE_MAX).map_err(Error::storage)?;
+            let bytes = FILE_LIMIT.read(this.backend.names(), &this.path(slot)).map_err(Error::storage)?;
             let bytes = bytes.unwrap_or_default();
             this.len = this.len.max(bytes.len());
             if let Some((sequence, table, _)) = parse(&bytes)

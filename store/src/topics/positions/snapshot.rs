@@ -16,7 +16,7 @@ use kseg_log::Isolation;
 use kseg_log::own_files::POSITIONS_SNAPSHOT;
 use kseg_log::store_api::{StoreLog, collect_map};
 
-use super::encoding::{SIZE_MAX, parse, print};
+use super::encoding::{FILE_LIMIT, parse, print};
 use crate::write::queue::Queue;
 use crate::write::save::Table;
 use crate::{Backend, Error, Result};
@@ -58,7 +58,8 @@ pub(crate) struct Notice {
 impl Snapshot {
     /// Reads the file in `dir`. Returns `None` if it is missing or its positions are damaged.
     pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<Snapshot>> {
-        let bytes = backend.names().read(&dir.join(POSITIONS_SNAPSHOT), SIZE_MAX).map_err(Error::storage)?;
+        let bytes =
+            FILE_LIMIT.read(backend.names(), &dir.join(POSITIONS_SNAPSHOT)).map_err(Error::storage)?;
         Ok(bytes.and_then(|bytes| Snapshot::decode(&bytes)))
     }
 

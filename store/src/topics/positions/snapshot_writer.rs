@@ -9,6 +9,7 @@ use kseg_io_backends::{IoError, Op, OpenHow, write_all};
 use kseg_log::own_files::POSITIONS_SNAPSHOT;
 
 use super::Doubts;
+use super::encoding::FILE_LIMIT;
 use super::encoding::print;
 use super::snapshot::{Snapshot, end_offset, print_doubts, print_seal, print_start, print_update};
 use crate::sync::{Mutex, OnceLock};
@@ -187,7 +188,11 @@ impl SnapshotWriter {
         let text = start + &doubts + notices;
 
         self.len = None;
-        catalog.backend.names().replace(&catalog.dir.path().join(POSITIONS_SNAPSHOT), text.as_bytes())?;
+        FILE_LIMIT.replace(
+            catalog.backend.names(),
+            &catalog.dir.path().join(POSITIONS_SNAPSHOT),
+            text.as_bytes(),
+        )?;
 
         self.len = Some(text.len() as u64);
         self.seal_at = Some(seal_at);

@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{CleanShutdown, Offset, TopicPartition, parse_offsets};
-use kseg_io_backends::{Backend, Entry, IoError};
+use kseg_io_backends::{Backend, Entry, FileLimit, IoError};
 
 use super::Stamp;
 use crate::error::{Error, Result};
+use crate::file_limits;
 use crate::formats::manifest::Stored;
 use crate::kafka::config::LogConfig;
 use crate::kafka::config::topic_changes::ChangeLog;
@@ -20,10 +21,6 @@ use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::order;
 use crate::own_files::{MANIFEST, OUTDATED_MANIFEST, TOPIC_CHANGES, TOPICS};
 use crate::sync::env::OnceLock;
-
-/// The size limit for a manifest. It has room for ten million segments.
-const MANIFEST_MAX: u64 = 512 << 20;
-const TEXT_MAX: u64 = 64 << 20;
 
 pub(crate) type Offsets = BTreeMap<TopicPartition, Offset>;
 
@@ -126,8 +123,8 @@ impl<Item: PartialEq, Parsed> Loaded<Item, Parsed> {
 }
 
 impl<Parsed> File<Parsed> {
-    fn read(&mut self, backend: &dyn Backend, path: PathBuf, limit: u64) -> Result<bool, IoError> {
-        self.refresh(backend, &path, || backend.names().read(&path, limit))
+    fn read(&mut self, backend: &dyn Backend, path: PathBuf, limit: FileLimit) -> Result<bool, IoError> {
+        self.refresh(backend, &path, || limit.read(backend.names(), &path))
     }
 }
 
@@ -138,16 +135,17 @@ impl Files {
     /// removes their changes, and creates a folder before any file refers to its records.
     pub(super) fn refresh(&mut self, backend: &dyn Backend) -> Result<bool, IoError> {
         let root = &self.root;
-        let mut has_changed = self.marker.read(backend, root.join(CleanShutdown::FILE_NAME), TEXT_MAX)?;
-        if self.changes.read(backend, root.join(TOPIC_CHANGES), TEXT_MAX)? {
+        let mut has_changed =
+            self.marker.read(backend, root.join(CleanShutdown::FILE_NAME), file_limits::CHECKPOINT)?;
+        if self.changes.read(backend, root.join(TOPIC_CHANGES), file_limits::TOPICS)? {
             self.topics.parsed = Arc::default();
             has_changed = true;
         }
-        has_changed |= self.manifest.read(backend, root.join(MANIFEST), MANIFEST_MAX)?;
-        has_changed |= self.topics.read(backend, root.join(TOPICS), TEXT_MAX)?;
+        has_changed |= self.manifest.read(backend, root.join(MANIFEST), file_limits::MANIFEST)?;
+        has_changed |= self.topics.read(backend, root.join(TOPICS), file_limits::TOPICS)?;
 
         for (file, name) in self.checkpoints.iter_mut().zip(CHECKPOINTS) {
-            has_changed |= file.read(backend, root.join(name), TEXT_MAX)?;
+            has_changed |= file.read(backend, root.join(name), file_limits::CHECKPOINT)?;
         }
 
         has_changed |= self.listing.refresh(backend, root, || {
@@ -160,8 +158,8 @@ impl Files {
         let is_listed = self.has(OUTDATED_MANIFEST) || self.has(MANIFEST);
         if is_listed && !self.manifest.stamp.exists() {
             has_changed |=
-                self.outdated_manifest.read(backend, root.join(OUTDATED_MANIFEST), MANIFEST_MAX)?;
-            has_changed |= self.manifest.read(backend, root.join(MANIFEST), MANIFEST_MAX)?;
+                self.outdated_manifest.read(backend, root.join(OUTDATED_MANIFEST), file_limits::MANIFEST)?;
+            has_changed |= self.manifest.read(backend, root.join(MANIFEST), file_limits::MANIFEST)?;
         } else if self.outdated_manifest.stamp.exists() {
             self.outdated_manifest = File::default();
             has_changed = true;
@@ -203,7 +201,7 @@ impl Files {
     }
 
     pub(super) fn has_checkpoint_changed(&self, backend: &dyn Backend, name: &str) -> Result<bool, IoError> {
-        self.checkpoint_file(name).clone().read(backend, self.root.join(name), TEXT_MAX)
+        self.checkpoint_file(name).clone().read(backend, self.root.join(name), file_limits::CHECKPOINT)
     }
 
     pub(super) fn checkpoint(&self, name: &str) -> Result<&Offsets> {

@@ -12,6 +12,7 @@ use crate::kafka::config::{FUTURE_LIMIT_MS, LogConfig};
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::append_cache::{AppendCache, rules};
+use crate::kafka::partition::client::UNCOMPRESSED_BYTES;
 use crate::sync::Ordering;
 
 impl Inner {
@@ -33,6 +34,12 @@ impl Inner {
         cache.rules.leader_epoch = leader_epoch;
         if seen.source_codec != Codec::None {
             cache.rules.decompressed_limit = self.decompressed_limit;
+            if cache.rules.target_codec == Some(Codec::None) {
+                // A larger batch would be built in memory only to exceed `max.message.bytes`.
+                let stored_max = usize::try_from(self.batch_size_max()).unwrap_or(usize::MAX);
+                cache.rules.decompressed_limit =
+                    self.decompressed_limit.min(stored_max.max(UNCOMPRESSED_BYTES));
+            }
             self.check_record_sizes(batches, cache.rules.decompressed_limit)?;
         }
 

@@ -88,12 +88,12 @@ impl Inner {
     }
 
     #[cold]
-    pub(super) fn set_too_large(&self, size: usize, limit: u64) -> Error {
+    pub(crate) fn set_too_large(&self, size: usize, limit: u64) -> Error {
         Error::RecordSetTooLarge { dir: self.dir.clone(), size, limit }
     }
 
     #[cold]
-    fn too_large(&self, size: usize) -> Error {
+    pub(crate) fn too_large(&self, size: usize) -> Error {
         let limit = i32::try_from(self.batch_size_max()).unwrap_or(i32::MAX);
         Error::RecordTooLarge { dir: self.dir.clone(), size, limit }
     }

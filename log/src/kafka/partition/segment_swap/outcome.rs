@@ -10,9 +10,7 @@ use kseg_segment::{FileKind, FileName, Headers, Suffix};
 
 use super::SwapList;
 use crate::error::{Error, Result};
-
-/// A sanity limit on the size of a manifest. Each segment takes at most 64 bytes.
-const LIST_SIZE_MAX: u64 = 16 * 1024 * 1024;
+use crate::file_limits;
 
 /// The outcome of the swap that was in progress in a partition folder, if any.
 pub(crate) enum SwapOutcome {
@@ -43,7 +41,7 @@ impl SwapOutcome {
                 incomplete_from = Some(Offset::ZERO);
             } else if suffix == Suffix::Swap {
                 let (path, absent) = (dir.join(name), ErrorKind::NotFound.into());
-                let bytes = backend.names().read(&path, LIST_SIZE_MAX)?;
+                let bytes = file_limits::SWAP_LIST.read(backend.names(), &path)?;
                 if let Some(list) = SwapList::parse(&bytes.ok_or_else(|| IoError::new("read", path, absent))?)
                 {
                     return Ok(Self::Listed(list));

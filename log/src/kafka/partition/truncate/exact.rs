@@ -201,7 +201,8 @@ fn shorten(bytes: &[u8], kept: Range<Offset>) -> Result<Option<(Offset, Bytes)>,
     });
 
     let mut scratch = Vec::new();
-    for record in batch.verify()?.records(&mut scratch, i32::MAX as usize)? {
+    let mut records = batch.scan_records(&mut scratch, i32::MAX as usize)?;
+    while let Some(record) = records.next() {
         let record = record?;
         if kept.contains(&record.offset()) {
             builder.append_record(record.offset(), &record)?;

@@ -1,0 +1,22 @@
+//! The limits of the files that are read whole. `docs/limits.md` lists them.
+//!
+//! Each expansion covers the shortest entries of the format, and the copies that an open keeps.
+
+use kseg_io_backends::FileLimit;
+
+/// A checkpoint of offsets or of leader epochs. It has room for 230,000 partitions with the longest names.
+pub(crate) const CHECKPOINT: FileLimit = FileLimit::new(64 << 20, 32);
+/// `kseg-topics.json`, `kseg-topics.changes` or `kseg-config.json`. It is ample for 100,000 topics.
+pub(crate) const TOPICS: FileLimit = FileLimit::new(64 << 20, 32);
+/// The settings of a lone log.
+pub(crate) const SETTINGS: FileLimit = FileLimit::new(1 << 20, 32);
+/// The manifest. It has room for ten million segments.
+pub(crate) const MANIFEST: FileLimit = FileLimit::new(512 << 20, 16);
+/// A producer snapshot.
+pub(crate) const SNAPSHOT: FileLimit = FileLimit::new(i32::MAX as u64, 12);
+/// The files that a segment swap replaces.
+pub(crate) const SWAP_LIST: FileLimit = FileLimit::new(16 << 20, 16);
+/// The resume points of format version 3.
+pub(crate) const OLD_RESUME_POINTS: FileLimit = FileLimit::new(128 << 20, 8);
+/// `meta.properties`, a broker's settings or the marker of a clean shutdown.
+pub(crate) const PROPERTIES: FileLimit = FileLimit::new(4 << 20, 48);
