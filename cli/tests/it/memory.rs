@@ -207,7 +207,7 @@ fn topics_refuses_a_setting_just_above_its_limit() {
     let f = Fixture::new();
     f.run("append d/t-0", "value\n", 0);
 
-    let args = format!("topics create d u --set retention.ms={}1", "0".repeat(32_767));
+    let args = format!("topics create d u --config retention.ms={}1", "0".repeat(32_767));
     assert_has(&limited(&f, &args, 1).err, "32768 bytes");
     assert!(!f.path("d/u-0").exists());
 }
@@ -232,6 +232,9 @@ fn backup_takes_no_memory_for_a_huge_saved_partition_count() {
     fs::create_dir(f.path("d")).expect("a folder");
     f.ok("topics create d t --partitions 1");
     f.run("append d/t-0", "value\n", 0);
+
+    // Release 0.1.5 of the tool kept no manifest.
+    f.remove_manifest();
     let topics = f.read("d/kseg-topics.json").replace(r#""partitions": 1"#, r#""partitions": 2000000000"#);
     f.write("d/kseg-topics.json", topics.trim_end());
 

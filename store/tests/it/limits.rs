@@ -195,7 +195,7 @@ fn checkpoints_and_settings_above_their_limits_are_not_written() {
 }
 
 /// The files that an open reads whole, with their limits.
-const FILES: [(&str, usize); 9] = [
+const FILES: [(&str, usize); 11] = [
     (RECOVERY_POINTS, 64 * MIB),
     (LOG_STARTS, 64 * MIB),
     (HIGH_WATERMARKS, 64 * MIB),
@@ -205,6 +205,8 @@ const FILES: [(&str, usize); 9] = [
     ("kseg-topics.changes", 64 * MIB),
     ("kseg-config.json", 64 * MIB),
     ("kseg-manifest", 512 * MIB),
+    ("t-0/00000000000000000001.snapshot", i32::MAX as usize),
+    ("t-0/partition.metadata", 64 << 10),
 ];
 
 /// Opens the store in `dir` and reads its record.
