@@ -92,9 +92,12 @@ impl Session {
     /// Returns the identity of a producer with transactions. The first call can wait for the next statistics.
     pub(super) fn identity(&self, calls: &mut Calls) -> Result<Option<Identity>, Stop> {
         assert!(self.state == State::Idle, "a transaction is open");
-        let started = Instant::now();
+        if !self.has_transactions {
+            return Ok(None);
+        }
 
-        while self.has_transactions {
+        let started = Instant::now();
+        loop {
             calls.serve_events();
             calls.check(Urgency::Cancellable)?;
             if let Some(identity) = *self.producer.events().identity.lock() {
@@ -106,7 +109,6 @@ impl Session {
             }
             sleep(step(started));
         }
-        Ok(None)
     }
 
     pub(super) fn send(
