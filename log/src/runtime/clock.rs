@@ -3,8 +3,6 @@
 use std::fmt;
 use std::time::UNIX_EPOCH;
 
-use rustix::time::{ClockId, clock_gettime};
-
 use crate::sync::{AtomicI64, Ordering, env};
 
 /// A source of wall-clock time.
@@ -20,13 +18,7 @@ pub struct SystemClock;
 impl Clock for SystemClock {
     #[inline]
     fn now_ms(&self) -> i64 {
-        if !env::is_system() {
-            return env::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as i64);
-        }
-
-        // This runs once per record, and going through `SystemTime` doubles its cost.
-        let now = clock_gettime(ClockId::Realtime);
-        now.tv_sec.saturating_mul(1000).saturating_add((now.tv_nsec as u32 / 1_000_000).into()).max(0)
+        env::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as i64)
     }
 }
 
