@@ -82,13 +82,34 @@ impl Checkpoints {
         let mut file = OffsetCheckpoint::new(dir.join(CLEANER_OFFSETS));
         let backend = self.backend(dir);
         let names = backend.names();
-        match names.stat(file.path())? {
-            None => file.write(names, []).map_err(from_log_error)?,
-            Some(_) => drop(file.read(names).map_err(from_log_error)?),
-        }
+        with_cleaner_checkpoint(dir, || match names.stat(file.path())? {
+            None => file.write(names, []).map_err(from_log_error),
+            Some(_) => file.read(names).map(drop).map_err(from_log_error),
+        })?;
         let cached = CachedFile { file, offsets: Offsets::new(), stat: None, unwritten: Offsets::new() };
         self.dirs.insert(dir.to_path_buf(), cached);
         Ok(())
+    }
+
+    /// Fails unless `dir` is the parent of the log's `folder`, where readers and the next open look for the file.
+    pub(crate) fn check_parent(&self, dir: &Path, folder: &Path) -> Result<()> {
+        let parent = folder.parent().unwrap_or(folder);
+        if dir == parent {
+            return Ok(());
+        }
+
+        // The paths can be relative, empty or lead through a link.
+        let identity = |path: &Path| -> Result<Option<u64>> {
+            let stat = self.backend.names().stat(&path.join("."))?;
+            Ok(stat.and_then(|stat| stat.identity))
+        };
+        let own = identity(parent)?;
+        if own.is_some() && own == identity(dir)? {
+            return Ok(());
+        }
+
+        let expected = format!("the parent folder of {}", folder.display());
+        Err(Error::Config { name: "dir", expected, found: dir.display().to_string() })
     }
 
     /// Unregisters a directory without changing its file.
@@ -117,12 +138,12 @@ impl Checkpoints {
         self.dirs.iter().filter_map(|(dir, cached)| Some((dir.clone(), first(cached)?))).collect()
     }
 
-    /// Rewrites a directory's file: adds the raised entries, drops the partitions rejected by `retain`, then applies `set` and
-    /// `remove`. A failure discards the raised entries.
+    /// Rewrites a directory's file: adds the raised entries, drops the partitions that are neither `known` nor have a folder, then
+    /// applies `set` and `remove`. A failure discards the raised entries.
     pub(crate) fn update(
         &mut self,
         dir: &Path,
-        retain: impl Fn(&TopicPartition) -> bool,
+        known: impl Fn(&TopicPartition) -> bool,
         set: Option<(&TopicPartition, Offset)>,
         remove: Option<&TopicPartition>,
     ) -> Result<()> {
@@ -142,7 +163,13 @@ impl Checkpoints {
             cached.stat = None;
             let mut offsets = std::mem::take(&mut cached.offsets);
             offsets.extend(unwritten);
-            offsets.retain(|partition, _| retain(partition) && Some(partition) != remove);
+            // Another manager or `Cleaner::compact` may have written an entry, and readers need it to explain the log's gaps.
+            let may_have_folder = |partition: &TopicPartition| {
+                !matches!(backend.names().stat(&dir.join(partition.to_string())), Ok(None))
+            };
+            offsets.retain(|partition, _| {
+                Some(partition) != remove && (known(partition) || may_have_folder(partition))
+            });
             offsets.extend(set.map(|(partition, offset)| (partition.clone(), offset)));
             cached.file.write(backend.names(), offsets.iter().map(|(p, &o)| (p, o))).map_err(from_log_error)
         })

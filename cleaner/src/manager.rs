@@ -210,22 +210,23 @@ impl Manager {
         &self.waiting
     }
 
-    /// Registers a log stored in the data directory `dir`. Creates the directory's cleaner checkpoint file if
-    /// it is missing.
+    /// Registers a log whose folder is in `dir`. Creates the cleaner checkpoint file there if it is missing. Several managers can
+    /// share that file.
     ///
     /// Not needed for the logs of a directory attached with [`LogDir::set_compaction`](kseg_log::LogDir::set_compaction).
     ///
     /// # Errors
-    /// [`Error::Io`] if the checkpoint file cannot be read or created.
+    /// [`Error::Config`] if `dir` is not the parent of the log's folder. [`Error::Io`] if the checkpoint file cannot be read or created.
     pub fn add(&self, dir: &Path, log: Arc<Log>) -> Result<()> {
         let mut shared = self.shared.lock();
+        shared.checkpoints.check_parent(dir, log.dir())?;
         shared.attached.remove(log.partition());
         shared.add(dir, log)
     }
 
     /// Preserves the checkpoint entry of an unregistered partition, such as one whose log failed to open.
     ///
-    /// Entries of other unregistered partitions are dropped the next time the checkpoint file is written.
+    /// The next write of the checkpoint file drops the entries of other unregistered partitions that have no folder.
     pub fn keep_checkpoint(&self, dir: &Path, partition: &TopicPartition) {
         self.shared.lock().absent.insert((dir.to_path_buf(), partition.clone()));
     }

@@ -3,7 +3,6 @@
 pub(crate) mod catalog;
 pub(crate) mod config;
 pub(crate) mod dormant;
-pub(crate) mod interval_flush;
 pub(crate) mod partitioner;
 pub(crate) mod positions;
 pub(crate) mod repair;

@@ -217,6 +217,32 @@ fn an_out_of_range_checkpoint_is_rewritten_without_a_round() {
 }
 
 #[test]
+fn managers_of_one_folder_keep_the_entries_of_each_other() {
+    let mut first = Pool::new();
+    let mut second = Pool::on(first.backend.clone(), ManagerOptions::default());
+    fill(&first.log("/d0", 0, &[]), 4);
+    fill(&second.log("/d0", 1, &[]), 3);
+
+    assert_eq!((first.cleaned(), second.cleaned()), (Some(0), Some(1)));
+    assert_eq!(first.text("/d0"), "0\n2\nt 0 4\nt 1 3\n");
+}
+
+#[test]
+fn a_log_is_added_only_with_the_parent_of_its_folder() {
+    let pool = Pool::new();
+    let log = pool.log("/d0", 0, &[]);
+
+    for dir in [log.dir(), Path::new("/")] {
+        let refused = pool.manager.add(dir, log.clone()).unwrap_err();
+        assert_eq!(
+            refused.to_string(),
+            format!("dir: expected the parent folder of /d0/t-0, found {}", dir.display())
+        );
+        assert_eq!(pool.backend.names().stat(&dir.join("cleaner-offset-checkpoint")).unwrap(), None);
+    }
+}
+
+#[test]
 fn a_round_writes_its_checkpoint_and_drops_stray_entries() {
     let mut pool = Pool::new();
     let log = pool.log("/d0", 0, &[]);

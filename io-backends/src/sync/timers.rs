@@ -58,27 +58,39 @@ impl Timers {
     /// # Errors
     /// Fails if the thread cannot be started. The job is kept, and the next call of any set tries again.
     pub fn schedule(&self, delay: Duration, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+        let shared = Arc::clone(STATE.get().get());
+        let mut state = shared.lock();
+
+        self.add(&mut state, delay, work);
+        state.start_thread(&shared)
+    }
+
+    /// Works like [`schedule`](Self::schedule) for a caller that does the work itself after a failure.
+    ///
+    /// # Errors
+    /// Fails if the thread cannot be started. The job is dropped.
+    pub fn try_schedule(&self, delay: Duration, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+        let shared = Arc::clone(STATE.get().get());
+        let mut state = shared.lock();
+
+        state.start_thread(&shared)?;
+        self.add(&mut state, delay, work);
+        Ok(())
+    }
+
+    fn add(&self, state: &mut State, delay: Duration, work: Box<dyn FnOnce() + Send>) {
         self.was_used.store(true, Ordering::Relaxed);
         let due = Instant::now() + delay.min(DELAY_MAX);
-        let shared = Arc::clone(STATE.get().get());
 
-        let mut state = shared.lock();
         state.count += 1;
         let number = state.count;
         let is_first = state.order.first().is_none_or(|&(first, ..)| due < first);
         state.order.insert((due, number, self.id));
         state.jobs.insert((self.id, number), Job { due, disk: DiskId::current(), work });
 
-        match &state.thread {
-            Some(thread) if is_first => thread.unpark(),
-            Some(_) => {}
-            None => {
-                let own = Arc::clone(&shared);
-                let started = env::spawn("kseg-timers", move || dispatch(&own))?;
-                state.thread = Some(started.thread().clone());
-            }
+        if is_first && let Some(thread) = &state.thread {
+            thread.unpark();
         }
-        Ok(())
     }
 }
 
@@ -105,6 +117,16 @@ impl Drop for Timers {
 }
 
 impl State {
+    /// Starts the thread unless it is running. `shared` is the mutex of this state.
+    fn start_thread(&mut self, shared: &Arc<Mutex<State>>) -> io::Result<()> {
+        if self.thread.is_none() {
+            let own = Arc::clone(shared);
+            let started = env::spawn("kseg-timers", move || dispatch(&own))?;
+            self.thread = Some(started.thread().clone());
+        }
+        Ok(())
+    }
+
     fn take(&mut self, owner: u64, number: u64) -> Job {
         let job = self.jobs.remove(&(owner, number)).expect("the job is waiting");
         let was_ordered = self.order.remove(&(job.due, number, owner));

@@ -77,7 +77,7 @@ pub struct LogConfig {
     /// The number of unflushed records at which an append flushes the log. Default: never
     /// (9223372036854775807). Range: 1 and up.
     pub flush_messages: i64,
-    /// The time since the last flush after which the log is flushed, in ms. Default: never
+    /// The longest time from an append to the start of a flush, in ms. Default: never
     /// (9223372036854775807). Range: 0 and up.
     pub flush_ms: i64,
     /// The log size in bytes above which the oldest segments are deleted. Default: [`UNSET`](Self::UNSET).

@@ -26,6 +26,7 @@ pub(crate) mod truncate;
 mod aborts;
 mod append_cache;
 mod append_tasks;
+mod arrival;
 pub(crate) mod background;
 pub(crate) mod batch_writer;
 mod buffering;
@@ -173,8 +174,6 @@ pub(crate) struct Inner {
     append_tasks: Arc<append_tasks::AppendTasks>,
     /// The delayed tasks that are running. Dropping the log waits for them, and rejects later ones.
     timed_tasks: Arc<ActiveCalls>,
-    /// Counts the changes of `flush.ms`, each of which ends the earlier timer. Relaxed: the scheduler orders it.
-    flush_timer: AtomicU64,
     removals: Arc<Removals>,
     /// The number of deleted segments whose files wait for their delay. Relaxed: it only rises under `sealed`, which a close holds.
     pub(crate) delayed_removals: AtomicU64,
@@ -270,6 +269,9 @@ pub(crate) struct Writer {
     pub(crate) has_stale_epoch_file: bool,
     /// The base offset that an append has requested for the latest roll.
     pub(crate) rolled_for_append: Option<Offset>,
+    /// The time before which the active segment had no batches. `None` until it is needed, if the open has found some.
+    active_created_ms: Option<i64>,
+    flush_timer: flush_timer::FlushTimer,
 }
 
 impl Inner {
@@ -342,10 +344,6 @@ impl Inner {
     pub(crate) fn track_health<T>(&self, result: Result<T>) -> Result<T> {
         self.note(&result);
         result
-    }
-
-    pub(crate) fn last_flush_ms(&self) -> i64 {
-        self.last_flush_ms.load(Ordering::Relaxed)
     }
 
     pub(crate) fn marks(&self) -> Marks {
@@ -568,7 +566,7 @@ impl Log {
     /// Returns the time of the last flush in Unix milliseconds. Initially this is the time the log was
     /// opened.
     pub fn last_flush_ms(&self) -> i64 {
-        self.inner.last_flush_ms()
+        self.inner.last_flush_ms.load(Ordering::Relaxed)
     }
 
     /// Replaces the configuration. Roll, retention and flush settings apply immediately. Index size and
@@ -593,7 +591,7 @@ impl Log {
         drop(settings);
 
         if changes_flush_ms {
-            self.inner.start_flush_timer();
+            self.inner.restart_flush_timer();
         }
         Ok(())
     }

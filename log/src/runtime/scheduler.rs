@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fmt;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +26,14 @@ pub trait Scheduler: fmt::Debug + Send + Sync {
     /// log messages.
     fn schedule(&self, name: &'static str, delay_ms: u64, task: Task);
 
-    /// Runs blocking I/O that a future is waiting for. These tasks may run concurrently with any other.
+    /// Works like [`schedule`](Self::schedule), but drops the task and fails if no thread can run it. Not part of the stable API.
+    #[doc(hidden)]
+    fn try_schedule(&self, name: &'static str, delay_ms: u64, task: Task) -> io::Result<()> {
+        self.schedule(name, delay_ms, task);
+        Ok(())
+    }
+
+    /// Runs blocking I/O that a future is waiting for, or that a timer has made due. These tasks may run concurrently with any other.
     ///
     /// The default implementation calls [`schedule`](Self::schedule) with no delay. This crate's schedulers, except
     /// [`ManualScheduler`], use the bounded pool of [`kseg_io_backends::spawn_blocking`].
@@ -76,6 +84,10 @@ impl Scheduler for DiskScheduler {
         self.anchor.on_own_disk(|| self.inner.schedule(name, delay_ms, task));
     }
 
+    fn try_schedule(&self, name: &'static str, delay_ms: u64, task: Task) -> io::Result<()> {
+        self.anchor.on_own_disk(|| self.inner.try_schedule(name, delay_ms, task))
+    }
+
     fn spawn_blocking(&self, name: &'static str, task: Task) {
         self.anchor.on_own_disk(|| self.inner.spawn_blocking(name, task));
     }
@@ -106,7 +118,7 @@ impl ThreadScheduler {
     ///
     /// # Errors
     /// Fails if the thread cannot be spawned.
-    pub fn start() -> std::io::Result<Arc<Self>> {
+    pub fn start() -> io::Result<Arc<Self>> {
         let (sender, receiver) = unbounded::<ScheduledTask<Instant>>();
         let thread = spawn("kseg-scheduler", move || {
             let mut queue = BinaryHeap::new();
@@ -215,24 +227,23 @@ impl Scheduler for InlineScheduler {
     }
 
     fn schedule(&self, name: &'static str, delay_ms: u64, task: Task) {
+        if let Err(error) = self.try_schedule(name, delay_ms, task) {
+            warn!(task = name, %error, "failed to start the scheduler thread; task dropped");
+        }
+    }
+
+    fn try_schedule(&self, name: &'static str, delay_ms: u64, task: Task) -> io::Result<()> {
         if delay_ms == 0 {
-            return task();
+            task();
+            return Ok(());
         }
-        let later = {
-            let mut later = self.later.lock();
-            if later.is_none() {
-                match ThreadScheduler::start() {
-                    Ok(started) => *later = Some(started),
-                    Err(error) => {
-                        warn!(task = name, %error, "failed to start the scheduler thread; task dropped")
-                    }
-                }
-            }
-            later.clone()
+
+        let later = match &mut *self.later.lock() {
+            Some(later) => Arc::clone(later),
+            unstarted => Arc::clone(unstarted.insert(ThreadScheduler::start()?)),
         };
-        if let Some(later) = later {
-            later.schedule(name, delay_ms, task);
-        }
+        later.schedule(name, delay_ms, task);
+        Ok(())
     }
 }
 
@@ -253,6 +264,10 @@ impl Scheduler for SharedScheduler {
         if let Err(error) = self.0.schedule(Duration::from_millis(delay_ms), isolated) {
             warn!(task = name, %error, "failed to start the timer thread; the task waits until a later one starts it");
         }
+    }
+
+    fn try_schedule(&self, _name: &'static str, delay_ms: u64, task: Task) -> io::Result<()> {
+        self.0.try_schedule(Duration::from_millis(delay_ms), Box::new(move || run_isolated(task)))
     }
 
     fn spawn_blocking(&self, _name: &'static str, task: Task) {

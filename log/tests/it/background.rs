@@ -8,10 +8,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
-use kseg_format::{LeaderEpoch, Offset, Origin};
+use kseg_format::{LeaderEpoch, Offset, Origin, Timestamp};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, PowerLoss, Watched};
+use kseg_log::append::WriterOptions;
 use kseg_log::config::BrokerConfig;
-use kseg_log::{Isolation, Log, LogDir, LogDirOptions, OpenOptions, TopicPartition};
+use kseg_log::{
+    BatchWriter, Isolation, Log, LogDir, LogDirOptions, OpenOptions, Scheduler, Task, TopicPartition,
+};
 
 use crate::support::*;
 
@@ -109,7 +112,7 @@ fn flush_ms_applies_to_an_idle_lone_log() {
     let log = bench.open();
     for end in 1..4 {
         lead(&log, 1, 1, 100);
-        bench.scheduler.advance(1000);
+        bench.scheduler.advance(999);
         assert_eq!(log.recovery_point().get(), end - 1);
         bench.scheduler.advance(1);
         assert_eq!(log.recovery_point().get(), end);
@@ -119,6 +122,114 @@ fn flush_ms_applies_to_an_idle_lone_log() {
     lead(&log, 1, 1, 100);
     bench.scheduler.advance(5000);
     assert_eq!((log.recovery_point().get(), bench.scheduler.waiting()), (3, 1));
+}
+
+/// Calls `check` with a lone log, and with a log in each kind of data directory.
+fn in_each_owner(options: impl Fn() -> OpenOptions, check: impl Fn(&Log)) {
+    check(&Log::open_unreplicated("/t-0", options()).unwrap());
+
+    for (path, open) in [("/a", LogDir::open_replica as fn(_, _) -> _), ("/b", LogDir::open_unreplicated)] {
+        let OpenOptions { backend, config, clock, scheduler, .. } = options();
+        let dir =
+            open(path, LogDirOptions { config, clock, scheduler, ..LogDirOptions::new(backend) }).unwrap();
+        check(&dir.get_or_create(&p(0), None).unwrap());
+    }
+}
+
+#[test]
+fn flush_ms_applies_after_the_clock_is_set_back() {
+    let (timers, wall) = (Bench::new(&[("flush.ms", "100")]), Bench::new(&[]).clock);
+    let options = || OpenOptions { clock: wall.clone(), ..timers.options() };
+
+    in_each_owner(options, |log| {
+        for (end, now_ms) in [(1, 10_000_000), (2, 6_400_000), (3, 0)] {
+            lead(log, 1, 1, 100);
+            wall.set(now_ms);
+
+            timers.scheduler.advance(99);
+            assert_eq!(log.durable_offset().get(), end - 1);
+            timers.scheduler.advance(1);
+            assert_eq!(log.durable_offset().get(), end);
+        }
+    });
+}
+
+#[test]
+fn only_a_log_with_unflushed_records_has_a_flush_timer() {
+    let bench = Bench::new(&[]);
+
+    in_each_owner(
+        || bench.options(),
+        |log| {
+            let others = bench.scheduler.waiting();
+            log.update_config(config(&[("flush.ms", "10")])).unwrap();
+            assert_eq!(bench.scheduler.waiting(), others);
+
+            lead(log, 1, 1, 100);
+            lead(log, 1, 1, 100);
+            assert_eq!(bench.scheduler.waiting(), others + 1);
+
+            bench.scheduler.advance(10);
+            assert_eq!((log.durable_offset().get(), bench.scheduler.waiting()), (2, others));
+        },
+    );
+}
+
+#[test]
+fn an_append_flushes_if_the_flush_timer_gets_no_thread() {
+    #[derive(Debug)]
+    struct NoThreads;
+
+    impl Scheduler for NoThreads {
+        fn schedule(&self, _: &'static str, _: u64, _: Task) {}
+
+        fn try_schedule(&self, _: &'static str, _: u64, _: Task) -> std::io::Result<()> {
+            Err(std::io::ErrorKind::WouldBlock.into())
+        }
+    }
+
+    let bench = Bench::new(&[("flush.ms", "1000")]);
+    let options = || OpenOptions { scheduler: Arc::new(NoThreads), ..bench.options() };
+
+    in_each_owner(options, |log| {
+        for end in 1..3 {
+            lead(log, 1, 1, 100);
+            assert_eq!(log.durable_offset().get(), end);
+        }
+    });
+}
+
+#[test]
+fn the_flush_timer_outlasts_a_lack_of_descriptors() {
+    let faulty = Arc::new(Faulty::new(memory()));
+    let bench = Bench::on(faulty.clone(), &[("flush.ms", "1000")]);
+    let log = bench.open();
+    lead(&log, 1, 1, 100);
+
+    faulty.inject(Fault::on(Call::SyncDir).always().error(Fault::EMFILE));
+    bench.scheduler.advance(1000);
+    assert_eq!(
+        (log.durable_offset().get(), log.last_background_error().unwrap().task),
+        (0, "flush-interval")
+    );
+
+    faulty.clear();
+    bench.scheduler.advance(1000);
+    assert_eq!(log.durable_offset().get(), 1);
+}
+
+#[test]
+fn a_batch_does_not_linger_after_the_clock_is_set_back() {
+    let bench = Bench::new(&[]);
+    let log = Arc::new(bench.open());
+    let mut writer =
+        BatchWriter::new(log.clone(), WriterOptions { linger_ms: 100, ..WriterOptions::default() });
+    writer.append(Some(Timestamp::new(1)), None, Some(b"value"), &[]).unwrap();
+    assert!(writer.poll().unwrap().is_none());
+
+    bench.clock.set(6_400_000);
+    writer.poll().unwrap();
+    assert_eq!(log.log_end_offset().get(), 1);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::BytesMut;
-use kseg_format::{LeaderEpoch, Offset, Origin};
+use kseg_format::{BatchOptions, LeaderEpoch, Offset, Origin, testing};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Moment, PowerLoss, Watched};
 use kseg_log::{Log, OpenOptions};
 
@@ -42,6 +42,41 @@ fn roll_replaces_and_reports_a_stray_file() {
     assert_eq!((bench.size_of(&name(1, "log")), bases(&log)), (Some(0), vec![0, 1]));
     let failure = log.last_background_error().expect("it is reported");
     assert!(failure.to_string().contains(&name(1, "log")), "{failure}");
+}
+
+/// Appends a record with a key, and returns the number of segments.
+fn keyed_at(log: &Log, time: i64) -> usize {
+    let batch = testing::records(BatchOptions::default(), [(time, Some("key"), Some("value"))]);
+    log.append_as_leader(batch, LeaderEpoch::new(0), Origin::Client).expect("an append");
+    bases(log).len()
+}
+
+#[test]
+fn without_replicas_the_compaction_lag_counts_from_the_arrival() {
+    let settings = [("cleanup.policy", "compact"), ("max.compaction.lag.ms", "1000")];
+    let backfill = |log: &Log| [0, 2000, 4000, 6000].map(|time| keyed_at(log, time));
+    assert_eq!(backfill(&Bench::new(&settings).open()), [1, 2, 3, 4]);
+
+    let bench = Bench::new(&settings);
+    let log = Log::open_unreplicated(&bench.dir, bench.options()).expect("a log");
+    assert_eq!(backfill(&log), [1; 4]);
+
+    bench.scheduler.advance(1000);
+    assert_eq!(keyed_at(&log, 0), 1);
+    bench.scheduler.advance(1);
+    assert_eq!(backfill(&log), [2; 4]);
+}
+
+#[test]
+fn without_replicas_segment_ms_applies_after_the_clock_is_set_back() {
+    let bench = Bench::new(&[("segment.ms", "1000")]);
+    let log = Log::open_unreplicated(&bench.dir, bench.options()).expect("a log");
+
+    let segments = [10_000_000, 5000, 6000, 6001].map(|now_ms| {
+        bench.clock.set(now_ms);
+        at(&log, now_ms)
+    });
+    assert_eq!(segments, [1, 1, 1, 2]);
 }
 
 #[test]

@@ -190,6 +190,9 @@ fn flush_ms_applies_to_a_lone_log() {
     lead(&log, 1, 1, 100);
     assert_eq!(log.recovery_point().get(), 0);
     bench.scheduler.advance(10);
+    assert_eq!(log.recovery_point().get(), 1);
+
+    log.update_config(config(&[("flush.ms", "0")])).unwrap();
     lead(&log, 1, 1, 100);
     assert_eq!(log.recovery_point().get(), 2);
 }

@@ -35,7 +35,7 @@ fn a_timer_that_is_due_does_not_keep_a_dropped_log_open() {
         append(&log, 0);
 
         // The timer and this thread wake together.
-        model::sleep(Duration::from_millis(1001));
+        model::sleep(Duration::from_millis(1000));
         drop(log);
 
         assert_eq!(bases(&Log::open_replica(Path::new("/t-0"), options).unwrap(), 0), [0]);

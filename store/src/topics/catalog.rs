@@ -24,9 +24,8 @@ use crate::space::reserve::{Permit, Reserve};
 use crate::sync::{Mutex, OnceLock};
 use crate::tasks::background_errors::BackgroundErrors;
 use crate::tasks::worker::Worker;
-use crate::topics::config::{Settings, millis, pairs};
+use crate::topics::config::{Settings, pairs};
 use crate::topics::dormant::Dormant;
-use crate::topics::interval_flush;
 use crate::topics::partitioner::Partitioner;
 use crate::topics::retention::segment_size_for_retention;
 use crate::write::queue::{Cleanup, Committer, Limits, Queue};
@@ -49,7 +48,7 @@ pub(crate) struct Catalog {
     /// The logs that wait for compaction. Set before the first topic is opened.
     pub(crate) compaction: OnceLock<Arc<Waiting>>,
     pub(crate) alarm: Arc<SpaceAlarm>,
-    pub(crate) errors: Arc<BackgroundErrors>,
+    pub(crate) errors: BackgroundErrors,
     pub(crate) timer: Arc<dyn Scheduler>,
     pub(crate) worker: Worker,
     pub(crate) archive: Option<Arc<dyn Remote>>,
@@ -103,7 +102,7 @@ impl Catalog {
         limits: Limits,
         archive: Option<Arc<dyn Remote>>,
     ) -> Self {
-        let errors = Arc::new(BackgroundErrors::new());
+        let errors = BackgroundErrors::new();
         let dir = Arc::new(dir);
         dir.limit_tails(limits.tail_bytes, limits.batch_bytes);
         let committer = (limits.journal_bytes > 0).then(|| Committer::new(dir.clone(), timer.clone()));
@@ -360,15 +359,6 @@ impl Catalog {
                     .log()
                     .update_config(LogConfig { internal_segment_bytes: size, ..LogConfig::clone(&config) })?;
             }
-            queue.log().observe(match durability {
-                Durability::Interval(interval) => Some(interval_flush::observer(
-                    queue.log(),
-                    self.timer.clone(),
-                    self.errors.clone(),
-                    millis(interval).unsigned_abs(),
-                )),
-                Durability::Sync | Durability::Buffered => None,
-            });
             queue.set_cap(cap);
             queue.set_durable(durability == Durability::Sync);
         }

@@ -3,7 +3,7 @@
 //! A store runs its own maintenance task instead of `LogDir::start_background` and cleaner threads. An idle store then
 //! writes no checkpoints and holds no offset map.
 //!
-//! Cleanup works on whole segments, so a run rolls the active segment in these cases:
+//! Cleanup works on whole segments, so a run rolls the active segment in these cases. Its age counts from the arrival of its first record.
 //!
 //! - With a retention limit, its age or size exceeds a quarter of the limit.
 //! - In a compacted topic, it is older than one hour or `max.compaction.lag.ms`.
@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_cleaner::{Manager, ManagerOptions};
-use kseg_format::{Offset, Timestamp, Uuid};
+use kseg_format::{Offset, Uuid};
 use kseg_io_backends::as_background;
 use kseg_log::store_api::ErrorClass;
 use kseg_log::store_api::StoreLog;
@@ -548,11 +548,12 @@ fn needs_roll(log: &Log, archived: bool) -> Result<bool> {
     if size == 0 || max_age_ms == i64::MAX || size > max_size {
         return Ok(size > max_size);
     }
-    let first_ms = match log.active_first_timestamp() {
+    match log.active_first_timestamp() {
+        Ok(Some(_)) => Ok(log.has_active_age(max_age_ms.min(config.segment_ms))?),
+        // The batch that stands in for lost records has no timestamp.
+        Ok(None) => Ok(true),
         // The age is unknown, and a new segment lets this one expire.
-        Err(error) if ErrorClass::of(&error) == ErrorClass::Corrupt => return Ok(true),
-        first => first?.map(Timestamp::get),
-    };
-    // The batch that stands in for lost records has no timestamp.
-    Ok(first_ms.is_none_or(|ms| log.now_ms().saturating_sub(ms) >= max_age_ms.min(config.segment_ms)))
+        Err(error) if ErrorClass::of(&error) == ErrorClass::Corrupt => Ok(true),
+        Err(error) => Err(error.into()),
+    }
 }

@@ -19,8 +19,8 @@ pub struct BrokerConfig {
     pub num_recovery_threads_per_data_dir: i32,
     /// The interval between retention checks, in ms. Default: 300000. Range: 1 and up.
     pub log_retention_check_interval_ms: i64,
-    /// The interval between checks for logs to flush, in ms. Range: any.
-    /// Default: 9223372036854775807, which flushes each log when its `flush.ms` has passed.
+    /// Kafka's interval between checks for logs to flush, in ms. Default: 9223372036854775807. Range: any.
+    /// A log is flushed when its `flush.ms` has passed, whatever this value. As a property, it is also the default of `flush.ms`.
     pub log_flush_scheduler_interval_ms: i64,
     /// How often the recovery points are written, in ms. Default: 60000. Range: 0 and up.
     pub log_flush_offset_checkpoint_interval_ms: i32,

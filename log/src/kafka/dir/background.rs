@@ -1,4 +1,4 @@
-//! The periodic tasks of a data directory: retention, flushes, checkpoints and producer expiration.
+//! The periodic tasks of a data directory: retention, checkpoints and producer expiration.
 
 use std::sync::Arc;
 
@@ -9,9 +9,6 @@ use crate::error::Result;
 use crate::kafka::config::BrokerConfig;
 use crate::runtime::background_error::BackgroundError;
 use crate::sync::Ordering;
-
-/// The longest time before the flusher notices a new log or a changed `flush.ms`.
-const FLUSH_POLL_MS: i64 = 100;
 
 /// A periodic task.
 #[derive(Clone, Copy)]
@@ -27,12 +24,12 @@ impl LogDir {
     /// Starts the periodic tasks on the directory's scheduler. They first run after
     /// `log.initial.task.delay.ms`, and repeat until the directory is shut down, dropped or offline.
     ///
-    /// A directory without replicas has started them in its open. Each call replaces the earlier tasks.
+    /// A directory without replicas has started them in its open. Each call replaces the earlier tasks. Each log applies
+    /// its `flush.ms` without this call.
     ///
     /// | Task | Interval |
     /// |---|---|
     /// | Apply retention, also during a compaction | `log.retention.check.interval.ms` |
-    /// | Flush logs whose `flush.ms` has passed | `log.flush.scheduler.interval.ms` if set, otherwise when due |
     /// | Checkpoint recovery points | `log.flush.offset.checkpoint.interval.ms` |
     /// | Checkpoint log start offsets | `log.flush.start.offset.checkpoint.interval.ms` |
     /// | Checkpoint high watermarks | `replica.high.watermark.checkpoint.interval.ms` |
@@ -55,14 +52,10 @@ impl LogDir {
         self.inner
             .background_errors
             .note("kafka-log-retention", configured.map_err(|error| format!("not started: {error}")));
-        if config.log_flush_scheduler_interval_ms == i64::MAX {
-            self.inner.schedule_flush(1);
-        }
         let ms = |value: i64| u64::try_from(value).unwrap_or(0);
         let all = [
             ("kafka-log-retention", config.log_retention_check_interval_ms, retain),
             ("idle-segments", config.log_retention_check_interval_ms, DirInner::release_idle_segments),
-            ("kafka-log-flusher", config.log_flush_scheduler_interval_ms, DirInner::flush_due),
             (
                 "kafka-recovery-point-checkpoint",
                 i64::from(config.log_flush_offset_checkpoint_interval_ms),
@@ -183,43 +176,9 @@ impl DirInner {
         }
     }
 
-    /// Runs the flusher after `delay_ms`, and then whenever the `flush.ms` of a log expires.
-    fn schedule_flush(self: &Arc<Self>, delay_ms: u64) {
-        let dir = Arc::downgrade(self);
-        let task = move || {
-            let Some(dir) = dir.upgrade() else { return };
-            let Ok(inside) = dir.serve() else { return };
-            let logs: Vec<_> =
-                dir.logs.lock().values().filter(|log| log.config().flush_ms < i64::MAX).cloned().collect();
-            let mut next_ms = FLUSH_POLL_MS;
-            for log in logs {
-                let interval = log.config().flush_ms;
-                let elapsed = dir.options.clock.now_ms().saturating_sub(log.last_flush_ms());
-                let remaining = interval.saturating_sub(elapsed);
-                if remaining <= 0 && log.recovery_point() < log.log_end_offset() {
-                    dir.note("kafka-log-flusher", log.flush(false));
-                }
-                next_ms = next_ms.min(if remaining > 0 { remaining } else { interval });
-            }
-            drop(inside);
-            dir.schedule_flush(next_ms.max(1).unsigned_abs());
-        };
-        self.options.scheduler.schedule("kafka-log-flusher", delay_ms, Box::new(task));
-    }
-
     fn release_idle_segments(&self) {
         for (_, log) in self.open_logs() {
             self.note("idle-segments", log.release_idle_segments().map(drop));
-        }
-    }
-
-    fn flush_due(&self) {
-        let now_ms = self.options.clock.now_ms();
-        for (_, log) in self.open_logs() {
-            let since = now_ms.saturating_sub(log.inner.last_flush_ms());
-            if since >= log.config().flush_ms {
-                self.note("kafka-log-flusher", log.flush(false));
-            }
         }
     }
 

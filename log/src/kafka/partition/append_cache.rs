@@ -10,6 +10,7 @@ use kseg_segment::Segment;
 
 use crate::error::Result;
 use crate::kafka::config::LogConfig;
+use crate::kafka::partition::flush_timer::FlushPolicy;
 use crate::kafka::partition::{Inner, Writer};
 
 #[derive(Debug)]
@@ -23,10 +24,12 @@ pub(crate) struct AppendCache {
     pub(crate) epoch: Option<LeaderEpoch>,
     pub(crate) active: Arc<Segment>,
     pub(crate) segment_size_max: u64,
+    /// The limit on the span of the active segment's timestamps.
     pub(crate) age_max_ms: i64,
+    /// The limit on the time since its first batch arrived, which does not apply to a replica.
+    pub(crate) lag_max_ms: i64,
     pub(crate) flush_messages: i64,
-    /// `flush.ms`, if no data directory flushes the log.
-    pub(crate) flush_ms: Option<i64>,
+    pub(crate) flush_policy: FlushPolicy,
     /// The topic's validation rules. Each append sets the origin, time and epoch.
     pub(crate) rules: LeaderRules,
 }
@@ -57,6 +60,7 @@ impl AppendCache {
         let versions = Versions::of(log);
         let marks = log.marks.version();
         let config = log.config();
+        let lag_max_ms = compaction_lag_max(&config);
         let log_end = log.log_end();
         let latest = log.epochs.read().latest().filter(|latest| latest.start_offset <= log_end);
         Ok(Box::new(AppendCache {
@@ -66,9 +70,14 @@ impl AppendCache {
             epoch: latest.map(|latest| latest.epoch),
             active: log.active()?,
             segment_size_max: u64::try_from(config.segment_size_max()).unwrap_or(0),
-            age_max_ms: roll_age_max(&config),
+            age_max_ms: if log.mode.is_only_copy() {
+                config.segment_ms
+            } else {
+                config.segment_ms.min(lag_max_ms)
+            },
+            lag_max_ms,
             flush_messages: config.flush_messages,
-            flush_ms: Some(config.flush_ms).filter(|&ms| ms < i64::MAX && log.shared.is_none()),
+            flush_policy: log.flush_policy(&config),
             rules: rules(&config),
         }))
     }
@@ -117,11 +126,10 @@ pub(crate) fn rules(config: &LogConfig) -> LeaderRules {
     }
 }
 
-/// Returns `segment.ms`. For a compacted topic it is capped at `max.compaction.lag.ms`, so that records
-/// become eligible for compaction in time.
-fn roll_age_max(config: &LogConfig) -> i64 {
+/// Returns the age at which a segment rolls, so that its records become eligible for compaction in time.
+fn compaction_lag_max(config: &LogConfig) -> i64 {
     let lag = config.max_compaction_lag_ms;
-    if config.cleanup_policy.compact && lag > 0 { config.segment_ms.min(lag) } else { config.segment_ms }
+    if config.cleanup_policy.compact && lag > 0 { lag } else { i64::MAX }
 }
 
 #[cfg(all(test, not(loom)))]

@@ -8,6 +8,7 @@ use kseg_segment::{FileKind, Segment, Suffix, file_name};
 use tracing::info;
 
 use crate::error::Result;
+use crate::kafka::partition::flush_timer::PendingFlush;
 use crate::kafka::partition::{Inner, Writer};
 use crate::runtime::removals::{Owner, Removal};
 use crate::runtime::scheduler::Task;
@@ -21,6 +22,7 @@ enum Work {
     Task(&'static str, When, Task),
     /// A removal, and its delay in milliseconds.
     Removal(Box<Removal>, u64),
+    Flush(PendingFlush),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,6 +36,11 @@ enum When {
 impl Deferred {
     pub(crate) fn push(&mut self, name: &'static str, delay_ms: u64, task: impl FnOnce() + Send + 'static) {
         self.0.push(Work::Task(name, When::After(delay_ms), Box::new(task)));
+    }
+
+    #[cold]
+    pub(super) fn push_flush(&mut self, flush: PendingFlush) {
+        self.0.push(Work::Flush(flush));
     }
 
     /// Calls `step` of an append, which does not wait for the tasks that it adds.
@@ -67,6 +74,7 @@ impl Inner {
                     self.scheduler.schedule(name, delay_ms, task)
                 }
                 Work::Task(name, When::AfterAppend, task) => self.schedule_after_append(name, task),
+                Work::Flush(flush) => flush.schedule(),
                 Work::Removal(removal, delay_ms) => {
                     self.removals.add(*removal, delay_ms);
                     has_delayed_removal |= delay_ms > 0;

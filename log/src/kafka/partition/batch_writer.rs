@@ -395,11 +395,11 @@ impl BatchWriter {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn poll(&mut self) -> Result<Option<AppendInfo>> {
-        let now_ms = self.log.inner.clock.now_ms();
-        match self.since_ms {
-            Some(since_ms) if now_ms.saturating_sub(since_ms) >= self.options.linger_ms => self.flush(),
-            _ => Ok(None),
-        }
+        let Some(since_ms) = self.since_ms else { return Ok(None) };
+        let age_ms = self.log.inner.clock.now_ms().saturating_sub(since_ms);
+
+        // After the clock was set back, the age is unknown.
+        if (0..self.options.linger_ms).contains(&age_ms) { Ok(None) } else { self.flush() }
     }
 
     /// Appends the buffered records, making them readable. Returns `None` if there are none.

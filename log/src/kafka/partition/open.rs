@@ -320,7 +320,7 @@ impl Log {
         }
         log.inner.active()?.suspend();
         log.inner.expire_producers_every(producer_expiration_check_ms);
-        log.inner.start_flush_timer();
+        log.inner.restart_flush_timer();
         Ok(log)
     }
 }
@@ -488,7 +488,6 @@ impl Inner {
             append_tasks: super::append_tasks::AppendTasks::new(),
             has_unwritten_epoch: AtomicBool::new(false),
             timed_tasks: Arc::default(),
-            flush_timer: AtomicU64::new(0),
             removals,
             delayed_removals: AtomicU64::new(0),
 
@@ -496,6 +495,8 @@ impl Inner {
                 producers: no_producers(options.producer_expiration_ms),
                 cuts: 0,
                 rolled_for_append: None,
+                active_created_ms: None,
+                flush_timer: Default::default(),
                 exclusive: None,
                 appends: 0,
                 observer: None,
@@ -754,7 +755,9 @@ impl Loading<'_> {
 
         self.load_producers(writer, log_start, log_end)?;
         log.need_snapshot_at(writer, log.replay_start(&(log_start..log_end)))?;
-        log.last_flush_ms.store(log.clock.now_ms(), Ordering::Relaxed);
+        let now_ms = log.clock.now_ms();
+        log.last_flush_ms.store(now_ms, Ordering::Relaxed);
+        writer.active_created_ms = (active.size() == 0).then_some(now_ms);
         log.high_watermark_moved(writer);
         Ok(())
     }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use kseg_format::{Offset, Timestamp};
-use kseg_segment::roll_reason;
 
 use crate::error::Result;
 use crate::kafka::partition::{Inner, Writer};
@@ -38,15 +37,16 @@ impl Inner {
 
     fn needs_roll(&self, writer: &mut Writer, append: PlannedAppend) -> Result<bool> {
         let cache = self.take_append_cache(writer)?;
-        let cache = writer.cache.insert(cache);
+        let now_ms = self.clock.now_ms();
 
         // An append that no segment can hold is refused, or is smaller than its bound.
         let size = cache.segment_size_max.min(append.size_max as u64);
         let last = Offset::new(cache.log_end.get().saturating_add(append.records as i64 - 1));
         let (size_max, age_max) = (cache.segment_size_max, cache.age_max_ms);
-        let check =
-            cache.active.roll_check(self.clock.now_ms(), size, append.max_timestamp, last, size_max, age_max);
+        let check = cache.active.roll_check(now_ms, size, append.max_timestamp, last, size_max, age_max);
 
-        Ok(roll_reason(&check.map_err(|error| self.wrap(error))?).is_some())
+        let must_roll = self.must_roll(writer, &cache, &check.map_err(|error| self.wrap(error))?, now_ms);
+        writer.cache = Some(cache);
+        must_roll
     }
 }

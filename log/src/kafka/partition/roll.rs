@@ -163,6 +163,7 @@ impl Inner {
             marks.log_end.place = Some(LogPosition { segment: base, position: 0 });
             marks.refresh_high_watermark();
         }
+        writer.active_created_ms = Some(self.clock.now_ms());
         writer.producers.set_map_end(base);
         match self.take_snapshot(writer, false) {
             // A concurrent flush may have synced the directory since the segment was created.

@@ -3,12 +3,15 @@
 use std::time::UNIX_EPOCH;
 
 use futures::FutureExt;
-use kseg_io_backends::{Call, Fault, Faulty};
+use kseg_io_backends::{Call, Fault, Faulty, env};
 use kseg_store::testing::simulate;
 use kseg_store::{ErrorKind, Health};
 
 use super::*;
 use crate::sweep::sweep_copies;
+use crate::topics::simulated;
+
+const HOUR: Duration = Duration::from_secs(3600);
 
 #[test]
 fn a_lack_of_descriptors_at_any_step_of_a_swap_passes() {
@@ -53,6 +56,66 @@ fn stored_records_can_be_copied_after_the_clock_is_set_back() {
         transaction.commit()?.wait()?;
         assert_eq!(audit.get(0)?.unwrap().timestamp(), order.timestamp());
         Ok(store.close()?)
+    });
+}
+
+/// Returns topics whose checks roll the active segment after an hour.
+fn rolled_hourly() -> [TopicConfig; 3] {
+    let retained = || TopicConfig::new().retention(HOUR * 24 * 365).set("segment.ms", 3_600_000);
+    [retained(), TopicConfig::new().compacted(true), retained().set("cleanup.policy", "compact,delete")]
+}
+
+#[test]
+fn late_records_roll_by_the_time_of_their_arrival() {
+    simulated(|| {
+        for (config, reopens) in
+            rolled_hourly().into_iter().flat_map(|config| [(config.clone(), false), (config, true)])
+        {
+            let disk = Arc::new(PowerLoss::new());
+            let mut store = open(&disk);
+            store.topic_with("t", config).unwrap();
+            let late = env::now() - HOUR * 24 * 8;
+
+            let mut rolls = Vec::new();
+            for step in 0..10 {
+                let partition = first(&store, "t");
+                partition.append(Record::new("late").key("key").timestamp(late)).unwrap().wait().unwrap();
+                store.run_maintenance().unwrap();
+
+                let next = PathBuf::from(format!("{ROOT}/t-0/{:020}.log", step + 1));
+                rolls.extend(disk.names().stat(&next).unwrap().map(|_| step));
+                if reopens && step > 4 {
+                    store.close().unwrap();
+                    store = open(&disk);
+                }
+                env::sleep(HOUR / 4);
+            }
+            assert_eq!(rolls, [4, 8]);
+            store.close().unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_segment_rolls_by_age_after_the_clock_is_set_back() {
+    simulated(|| {
+        for config in rolled_hourly() {
+            let disk = Arc::new(PowerLoss::new());
+            let store = open(&disk);
+            store.topic_with("t", config).unwrap();
+            first(&store, "t").append(Record::new("early").key("key")).unwrap().wait().unwrap();
+            let has_rolled = || {
+                store.run_maintenance().unwrap();
+                disk.names().stat(Path::new("/data/t-0/00000000000000000001.log")).unwrap().is_some()
+            };
+            assert!(!has_rolled());
+
+            env::simulation::set_wall_clock(env::now() - HOUR * 24 * 30);
+            assert!(!has_rolled());
+            env::sleep(HOUR);
+            assert!(has_rolled());
+            store.close().unwrap();
+        }
     });
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{TopicPartition, parse_offsets};
-use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_io_backends::{Backend, Loss, PowerLoss, env};
 
 use super::Run;
 use super::load::Ledger;
@@ -14,6 +14,8 @@ use crate::run::{Checked, ROOT, Violation, require};
 
 /// The time between two checks. It is no multiple of a period of the program.
 const STEP: Duration = Duration::from_millis(1370);
+/// The time by which the wall clock is set back during the load.
+const CLOCK_STEP: Duration = Duration::from_secs(1800);
 
 pub(super) struct Watch<'a> {
     run: &'a Run,
@@ -59,9 +61,17 @@ impl<'a> Watch<'a> {
         let flush_time = plan.topics.iter().map(|topic| plan.flush_time(topic)).max().unwrap_or_default();
         let mut power_cuts = vec![LOAD_TIME + flush_time, plan.long_work_start + LONG_TIME - STEP];
 
+        // Retention by age must follow the wall clock. No other task may depend on it.
+        let follows_clock = plan.topics.iter().any(|topic| topic.retention_time.is_some());
+        let mut clock_steps = if follows_clock { Vec::new() } else { vec![LOAD_TIME / 4] };
+
         while self.now < end {
             self.run.sleep_until(self.now + STEP);
             self.now = self.run.now();
+
+            if clock_steps.pop_if(|time| *time <= self.now).is_some() {
+                env::simulation::set_wall_clock(env::now() - CLOCK_STEP);
+            }
 
             let is_cut = power_cuts.pop_if(|time| *time <= self.now).is_some() && !flush_time.is_zero();
             let durable = is_cut.then(|| self.disk.after(Loss::Everything));

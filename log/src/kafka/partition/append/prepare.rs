@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use kseg_format::{Batches, LeaderEpoch, Magic, Offset, Origin};
 use kseg_io_backends::creating_together;
-use kseg_segment::roll_reason;
 
 use super::Analysis;
 use crate::error::{Error, Result};
@@ -48,7 +47,7 @@ impl Inner {
         if batches.len() as u64 > size_max {
             return Err(self.set_too_large(batches.len(), size_max));
         }
-        if self.roll_is_due(cache, seen, batches.len())? {
+        if self.roll_is_due(writer, cache, seen, batches.len())? {
             // A compressed legacy batch has no first offset in its header. Use the lowest base that can index
             // it.
             let fallback = Offset::new(seen.last_offset.get().saturating_sub(i64::from(i32::MAX)));
@@ -78,8 +77,8 @@ impl Inner {
         };
         self.locked(|writer, deferred| {
             let cache = self.take_append_cache(writer)?;
-            let (is_new_epoch, rolls) =
-                (seen.leader_epoch != cache.epoch, self.roll_is_due(&cache, &seen, batches.len())?);
+            let is_new_epoch = seen.leader_epoch != cache.epoch;
+            let rolls = self.roll_is_due(writer, &cache, &seen, batches.len())?;
             if is_new_epoch || rolls {
                 self.note_epochs(writer, deferred, batches)?;
             } else {
@@ -124,12 +123,18 @@ impl Inner {
 
     /// Returns whether the active segment must roll before appending `size` bytes.
     #[inline(always)]
-    fn roll_is_due(&self, cache: &AppendCache, seen: &Analysis, size: usize) -> Result<bool> {
+    fn roll_is_due(
+        &self,
+        writer: &mut Writer,
+        cache: &AppendCache,
+        seen: &Analysis,
+        size: usize,
+    ) -> Result<bool> {
         let (size_max, age_max) = (cache.segment_size_max, cache.age_max_ms);
         let check = cache
             .active
             .roll_check(seen.now_ms, size as u64, seen.max_timestamp, seen.last_offset, size_max, age_max)
             .map_err(|e| self.wrap(e))?;
-        Ok(roll_reason(&check).is_some())
+        self.must_roll(writer, cache, &check, seen.now_ms)
     }
 }

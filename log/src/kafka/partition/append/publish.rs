@@ -8,6 +8,7 @@ use crate::embedded::hooks;
 use crate::error::Result;
 use crate::kafka::partition::append_cache::AppendCache;
 use crate::kafka::partition::background::Deferred;
+use crate::kafka::partition::flush_timer::FlushPolicy;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::{Inner, Writer};
 use crate::kafka::producer::ProducerUpdate;
@@ -57,8 +58,10 @@ impl Inner {
         // Only now, because a committed read must also stop at a transaction that the failure has left open.
         committed?;
 
-        let flush_due = unflushed >= cache.flush_messages
-            || cache.flush_ms.is_some_and(|ms| seen.now_ms.saturating_sub(self.last_flush_ms()) >= ms);
+        if let FlushPolicy::After(delay_ms) = cache.flush_policy {
+            writer.flush_timer.start(self, delay_ms, deferred);
+        }
+        let flush_due = unflushed >= cache.flush_messages || cache.flush_policy == FlushPolicy::EachAppend;
         writer.cache = Some(cache);
         let durability = (seen.durable || flush_due).then(|| self.register_durability(next));
 
