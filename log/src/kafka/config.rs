@@ -92,7 +92,8 @@ pub struct LogConfig {
     pub delete_retention_ms: i64,
     /// Age below which records are not compacted, in ms. Default: 0. Range: 0 to `max_compaction_lag_ms`.
     pub min_compaction_lag_ms: i64,
-    /// The record age in ms at which compaction becomes due, rolling the active segment if necessary.
+    /// The record age in ms at which compaction becomes due, rolling the active segment if necessary. Without replicas, that
+    /// roll counts from the arrival of the segment's first record.
     /// Default: never (9223372036854775807). Range: 1 and up.
     pub max_compaction_lag_ms: i64,
     /// The fraction of uncompacted bytes above which a log is eligible for compaction. Default: 0.5. Range: 0

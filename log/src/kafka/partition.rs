@@ -269,7 +269,7 @@ pub(crate) struct Writer {
     pub(crate) has_stale_epoch_file: bool,
     /// The base offset that an append has requested for the latest roll.
     pub(crate) rolled_for_append: Option<Offset>,
-    /// The time before which the active segment had no batches. `None` until it is needed, if the open has found some.
+    /// The time at which the active segment was created. After an open, it is estimated when it is first needed.
     active_created_ms: Option<i64>,
     flush_timer: flush_timer::FlushTimer,
 }

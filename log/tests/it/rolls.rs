@@ -59,12 +59,13 @@ fn without_replicas_the_compaction_lag_counts_from_the_arrival() {
 
     let bench = Bench::new(&settings);
     let log = Log::open_unreplicated(&bench.dir, bench.options()).expect("a log");
-    assert_eq!(backfill(&log), [1; 4]);
+    // Only the first segment has no time of creation.
+    assert_eq!(backfill(&log), [1, 2, 2, 2]);
 
     bench.scheduler.advance(1000);
-    assert_eq!(keyed_at(&log, 0), 1);
+    assert_eq!(keyed_at(&log, 0), 2);
     bench.scheduler.advance(1);
-    assert_eq!(backfill(&log), [2; 4]);
+    assert_eq!(backfill(&log), [3; 4]);
 }
 
 #[test]

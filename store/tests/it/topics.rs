@@ -168,19 +168,24 @@ fn idle_topics_are_cleaned_in_the_background() {
 
 #[test]
 fn limits_apply_long_before_a_segment_is_full() {
-    let store = open(memory());
-    let sized = first(&store, "sized", TopicConfig::new().retention_bytes(200));
-    let timed = first(&store, "timed", TopicConfig::new().retention(DAY * 4));
-    let compacted = first(&store, "compacted", TopicConfig::new().compacted(true));
-    for age_days in [2, 2, 2, 2, 0] {
-        [&sized, &timed, &compacted].into_iter().for_each(|partition| append(partition, age_days));
+    simulated(|| {
+        let store = open(memory());
+        let sized = first(&store, "sized", TopicConfig::new().retention_bytes(200));
+        let timed = first(&store, "timed", TopicConfig::new().retention(DAY / 6));
+        let compacted = first(&store, "compacted", TopicConfig::new().compacted(true));
+        for hours in [1, 1, 1, 1, 0] {
+            [&sized, &timed, &compacted].into_iter().for_each(|partition| append(partition, 0));
+            store.run_maintenance().unwrap();
+            env::sleep(DAY / 24 * hours);
+            store.run_maintenance().unwrap();
+        }
+        assert_eq!((offsets(&sized), offsets(&timed)), (vec![2, 3, 4], vec![1, 2, 3, 4]));
+        assert_eq!(offsets(&compacted), [2, 3, 4]);
+
+        first(&store, "timed", TopicConfig::new().retention(DAY / 48));
         store.run_maintenance().unwrap();
-    }
-    assert_eq!((offsets(&sized), offsets(&timed).len()), (vec![2, 3, 4], 5));
-    assert_eq!(offsets(&compacted), [2, 3, 4]);
-    first(&store, "timed", TopicConfig::new().retention(DAY));
-    store.run_maintenance().unwrap();
-    assert_eq!(offsets(&timed), [4]);
+        assert_eq!(offsets(&timed), [4]);
+    });
 }
 
 #[test]

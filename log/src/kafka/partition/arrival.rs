@@ -2,6 +2,8 @@
 //!
 //! No file stores the time of arrival. The first batch cannot have arrived before the segment was created, and rarely does before
 //! its own timestamp, so the age counts from the later of the two. Late records therefore cause at most one roll per limit.
+//!
+//! After an open, the last write to the previous segment stands in for the creation. Without such a segment, the timestamp decides.
 
 use std::time::UNIX_EPOCH;
 

@@ -755,9 +755,7 @@ impl Loading<'_> {
 
         self.load_producers(writer, log_start, log_end)?;
         log.need_snapshot_at(writer, log.replay_start(&(log_start..log_end)))?;
-        let now_ms = log.clock.now_ms();
-        log.last_flush_ms.store(now_ms, Ordering::Relaxed);
-        writer.active_created_ms = (active.size() == 0).then_some(now_ms);
+        log.last_flush_ms.store(log.clock.now_ms(), Ordering::Relaxed);
         log.high_watermark_moved(writer);
         Ok(())
     }

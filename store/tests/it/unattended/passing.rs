@@ -84,13 +84,13 @@ fn late_records_roll_by_the_time_of_their_arrival() {
 
                 let next = PathBuf::from(format!("{ROOT}/t-0/{:020}.log", step + 1));
                 rolls.extend(disk.names().stat(&next).unwrap().map(|_| step));
-                if reopens && step > 4 {
+                if reopens {
                     store.close().unwrap();
                     store = open(&disk);
                 }
                 env::sleep(HOUR / 4);
             }
-            assert_eq!(rolls, [4, 8]);
+            assert_eq!(rolls, [0, 4, 8]);
             store.close().unwrap();
         }
     });
