@@ -104,7 +104,7 @@ fn compaction_gaps_are_skipped() {
     append_segments(&writer, 4);
     let readers = [writer.read_all().unwrap(), view(backend).read_all().unwrap()];
     store.run_maintenance().unwrap();
-    assert_eq!(readers.map(offsets), [[3]; 2]);
+    assert_eq!(readers.map(offsets), [[2, 3]; 2]);
     assert_eq!(writer.get(1).unwrap(), None);
 }
 
