@@ -9,9 +9,9 @@ use kseg_io_backends::StdBackend;
 use kseg_log::repair::Repair;
 use kseg_store::{Record, Store, TopicConfig};
 
-use crate::fixture::{Fixture, partition, time, wait_for_clock};
+use crate::fixture::{Fixture, partition, time};
 use crate::records::{
-    add_keys, assert_has, change_store, copy_dir, latest, records, remove_segment, restore,
+    add_keys, assert_has, change_store, copy_dir, latest, records, remove_segment, restore, roll_and_maintain,
 };
 use crate::sample::some;
 
@@ -170,8 +170,7 @@ fn compaction_that_empties_segments_or_erases_a_key_is_followed() {
         for _ in 0..3 {
             add_keys(store, "table", [0]);
             add_keys(store, "table", [0]);
-            wait_for_clock(std::time::Duration::from_millis(2));
-            store.run_maintenance().unwrap();
+            roll_and_maintain(store, "table");
         }
     });
     let (expected, report) = (fixture.change(records), fixture.push());
@@ -184,7 +183,7 @@ fn compaction_that_empties_segments_or_erases_a_key_is_followed() {
 fn compact_second_segment_away(fixture: &Fixture) {
     fixture.change(|store| {
         add_keys(store, "table", 30..50);
-        store.run_maintenance().unwrap();
+        roll_and_maintain(store, "table");
         assert_eq!(records(store)["table"].range(20..40).count(), 0);
     });
 }

@@ -79,6 +79,16 @@ pub(crate) fn add_keys(store: &Store, topic: &str, keys: impl IntoIterator<Item 
     }
 }
 
+/// Runs maintenance with an age limit that the active segment of `topic` has reached, so that compaction covers all records.
+pub(crate) fn roll_and_maintain(store: &Store, topic: &str) {
+    store.flush_to_segments().unwrap();
+    store.topic_with(topic, rolling().set("segment.ms", 1)).unwrap();
+    wait_for_clock(Duration::from_millis(2));
+
+    store.run_maintenance().unwrap();
+    store.topic_with(topic, rolling()).unwrap();
+}
+
 pub(crate) fn records(store: &Store) -> Records {
     let text = |bytes: Option<&[u8]>| String::from_utf8_lossy(bytes.unwrap_or_default()).into_owned();
     let read = |topic: String| {

@@ -5,14 +5,14 @@ use std::fs;
 use kseg_store::{Store, TopicConfig};
 
 use crate::fixture::{Fixture, partition};
-use crate::records::{Records, add_keys, assert_has, moment, records, remove_segment};
+use crate::records::{Records, add_keys, assert_has, moment, records, remove_segment, roll_and_maintain};
 use crate::sample::some;
 
 fn compact(store: &Store) {
     store
         .topic_with("events", TopicConfig::new().compacted(true).set("min.cleanable.dirty.ratio", 0))
         .unwrap();
-    store.run_maintenance().unwrap();
+    roll_and_maintain(store, "events");
 }
 
 const MISTAKES: [fn(&Store); 4] = [

@@ -170,7 +170,11 @@ fn only_a_log_with_unflushed_records_has_a_flush_timer() {
             assert_eq!(bench.scheduler.waiting(), others + 1);
 
             bench.scheduler.advance(10);
-            assert_eq!((log.durable_offset().get(), bench.scheduler.waiting()), (2, others));
+            assert_eq!(log.durable_offset().get(), 2);
+
+            // A lone log syncs its checkpoint a second after the flush.
+            bench.scheduler.advance(1000);
+            assert_eq!(bench.scheduler.waiting(), others);
         },
     );
 }
