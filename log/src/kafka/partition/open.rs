@@ -321,7 +321,7 @@ impl Log {
         }
         log.inner.active()?.suspend();
         log.inner.expire_producers_every(producer_expiration_check_ms);
-        log.inner.start_flush_timer();
+        log.inner.restart_flush_timer();
         Ok(log)
     }
 }
@@ -489,7 +489,6 @@ impl Inner {
             append_tasks: super::append_tasks::AppendTasks::new(),
             has_unwritten_epoch: AtomicBool::new(false),
             timed_tasks: Arc::default(),
-            flush_timer: AtomicU64::new(0),
             removals,
             delayed_removals: AtomicU64::new(0),
 
@@ -497,6 +496,8 @@ impl Inner {
                 producers: no_producers(options.producer_expiration_ms),
                 cuts: 0,
                 rolled_for_append: None,
+                active_created_ms: None,
+                flush_timer: Default::default(),
                 exclusive: None,
                 appends: 0,
                 observer: None,
