@@ -120,6 +120,9 @@ struct State {
     cut_at: u64,
     fill_at: u64,
     capacity: Option<u64>,
+    inode_limit: Option<u64>,
+    /// The free bytes without which no file or directory is created.
+    creation_space: u64,
     /// The number of file syncs that succeed before one fails.
     syncs_before_failure: Option<u64>,
     /// The files whose sync failed because the power was off.
@@ -134,6 +137,18 @@ impl State {
     fn has_space_for(&mut self, id: Id, op: &Op) -> bool {
         let needed = self.disk.file_mut(id).needed_space(op);
         needed == 0 || (self.calls <= self.fill_at && self.free_space().is_none_or(|free| needed <= free))
+    }
+
+    /// Fails if `path` is missing, and the disk has no room to create it.
+    fn check_creation(&self, op: &'static str, path: &Path) -> Result<(), IoError> {
+        let lacks_inode = self.inode_limit.is_some_and(|limit| self.disk.used_inodes() >= limit);
+        let lacks_blocks =
+            self.creation_space > 0 && self.free_space().is_some_and(|free| free < self.creation_space);
+
+        if (lacks_inode || lacks_blocks) && self.disk.find(path).is_none() {
+            return Err(IoError::new(op, path, Errno::NOSPC.into()));
+        }
+        Ok(())
     }
 
     fn sync(&mut self, id: Id, metadata: bool, path: &Path) -> Result<(), IoError> {
@@ -206,6 +221,8 @@ impl PowerLoss {
             cut_at: u64::MAX,
             fill_at: u64::MAX,
             capacity: None,
+            inode_limit: None,
+            creation_space: 0,
             syncs_before_failure: None,
             interrupted: Vec::new(),
         };
@@ -241,6 +258,28 @@ impl PowerLoss {
     /// be used again, and [`Namespace::available_space`] returns the rest. The copy from [`after`](Self::after) has no limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state.lock().capacity = bytes;
+    }
+
+    /// Limits the [used inodes](Self::used_inodes) to `count`, or removes the limit.
+    ///
+    /// At the limit, creating a file or a directory fails with `ENOSPC`. The copy from [`after`](Self::after) has no limit.
+    pub fn set_inode_limit(&self, count: Option<u64>) {
+        self.state.lock().inode_limit = count;
+    }
+
+    /// Makes the creation of a file or a directory fail with `ENOSPC` unless `bytes` of the [capacity](Self::set_capacity) are free.
+    ///
+    /// XFS needs about 190 KiB, because it reserves the worst case. It renames, shortens and removes files without free blocks.
+    /// The default is 0, also in the copy from [`after`](Self::after).
+    ///
+    /// Source: Linux `xfs_create` and `xfs_rename`.
+    pub fn set_creation_space(&self, bytes: u64) {
+        self.state.lock().creation_space = bytes;
+    }
+
+    /// Returns the number of files and directories that have a name, including the root.
+    pub fn used_inodes(&self) -> u64 {
+        self.state.lock().disk.used_inodes()
     }
 
     /// Returns the size in bytes of the written and preallocated sectors of all files that have a name.
@@ -330,6 +369,20 @@ impl PowerLoss {
         change(&mut state.disk)
     }
 
+    /// Works like [`step`](Self::step) for a call that creates `path` if it is missing.
+    fn create<T>(
+        &self,
+        op: &'static str,
+        path: &Path,
+        change: impl FnOnce(&mut Disk) -> Result<T, IoError>,
+    ) -> Result<T, IoError> {
+        let mut state = self.state.lock();
+        state.check(op, path)?;
+        state.calls += 1;
+        state.check_creation(op, path)?;
+        change(&mut state.disk)
+    }
+
     fn look<T>(&self, op: &'static str, path: &Path, look: impl FnOnce() -> T) -> Result<T, IoError> {
         self.state.lock().check(op, path)?;
         Ok(look())
@@ -369,7 +422,7 @@ impl Backend for PowerLoss {
             let id = self.state.lock().disk.find(path);
             (file, id)
         } else {
-            self.step("open", path, |disk| {
+            self.create("open", path, |disk| {
                 let file = open()?;
                 let id = disk.make_file(path, file.clone());
                 Ok((file, id))
@@ -391,7 +444,7 @@ impl Backend for PowerLoss {
 #[deny(clippy::missing_trait_methods)]
 impl Namespace for PowerLoss {
     fn create_dir_all(&self, dir: &Path) -> Result<(), IoError> {
-        self.step("make directory", dir, |disk| {
+        self.create("make directory", dir, |disk| {
             self.inner.names().create_dir_all(dir)?;
             disk.make_dir(dir);
             Ok(())

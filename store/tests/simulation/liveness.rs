@@ -1,9 +1,11 @@
 //! The progress phase: the load continues on a disk of limited speed and size, and cleanup must keep up.
 //!
-//! A seed has three stages: the load, an idle time, and a full disk. A broken rule does not end it, so one fault hides no other.
+//! A seed has four stages: the load, an idle time, a lack of inodes, and a full disk. A broken rule does not end it, so one fault
+//! hides no other.
 
 mod device;
 mod full_disk;
+mod inodes;
 mod limits;
 mod load;
 mod plan;
@@ -95,6 +97,7 @@ fn execute(plan: Plan) -> Vec<Violation> {
 
     let loaded = simulation::process(DESCRIPTOR_LIMIT, || run.load_and_idle());
     run.note(Rule::Errors, "open and close", loaded);
+    run.note(Rule::Compaction, "compact after a lack of inodes", inodes::check(&run));
     run.note(Rule::FullDisk, "recover from a full disk", full_disk::check(&run));
 
     for panic in simulation::take_panics() {

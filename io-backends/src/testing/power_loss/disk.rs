@@ -101,6 +101,17 @@ impl Disk {
         }
     }
 
+    pub(super) fn used_inodes(&self) -> u64 {
+        self.inodes_of(0)
+    }
+
+    fn inodes_of(&self, id: Id) -> u64 {
+        match &self.nodes[id] {
+            Node::Dir(dir) => 1 + dir.now.values().map(|&id| self.inodes_of(id)).sum::<u64>(),
+            Node::File(_) => 1,
+        }
+    }
+
     pub(super) fn file_mut(&mut self, id: Id) -> &mut File {
         match &mut self.nodes[id] {
             Node::File(file) => file,

@@ -31,6 +31,8 @@ struct State {
     renames: BTreeMap<PathBuf, Duration>,
     /// The number of processes that were killed.
     kills: u32,
+    /// The folder whose first use kills the running process.
+    fatal_folder: Option<PathBuf>,
 }
 
 impl Device {
@@ -68,6 +70,11 @@ impl Device {
         self.state.lock().kills += 1;
     }
 
+    /// Kills the running process when it first writes a file in `folder`.
+    pub(super) fn kill_in(&self, folder: PathBuf) {
+        self.state.lock().fatal_folder = Some(folder);
+    }
+
     /// Keeps the long work from starting.
     pub(super) fn cancel_long_work(&self) {
         self.state.lock().long_work = None;
@@ -95,6 +102,9 @@ impl Device {
         let mut state = self.state.lock();
         if call == Call::Rename {
             state.renames.insert(path.to_owned(), now);
+        }
+        if bytes > 0 && state.fatal_folder.take_if(|folder| path.starts_with(folder)).is_some() {
+            state.kills += 1;
         }
         if now >= self.plan.long_work_start
             && state.long_work.take_if(|work| starts(*work, call, path)).is_some()

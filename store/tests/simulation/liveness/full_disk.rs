@@ -1,15 +1,17 @@
 //! A queue fills the disk. The program, or its next process, must read it, delete records and append again.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use kseg_io_backends::env;
 use kseg_io_backends::env::simulation::{DESCRIPTOR_LIMIT, process};
+use kseg_io_backends::{Backend, env};
 
 use super::Run;
 use super::plan::{Api, KIB, MIB, Topic};
-use super::subject::{Failure, Subject, is_disk_full};
+use super::subject::{DirMode, Failure, Subject, is_disk_full};
+use crate::run::ROOT;
 
 /// The free space that the queue fills.
 const ROOM: u64 = 2 * MIB;
@@ -17,6 +19,30 @@ const ROOM: u64 = 2 * MIB;
 const REFILL: u64 = 128 * KIB;
 /// The time after which the program repeats a rejected append.
 const RETRY_TIME: Duration = Duration::from_millis(500);
+/// The free space without which XFS creates no file.
+const XFS_CREATION_SPACE: u64 = 190 * KIB;
+/// The topic that the program creates and does not use.
+const UNUSED: &str = "unused";
+
+/// The rule by which the full disk refuses a new file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Creation {
+    Allowed,
+    NeedsBlocks,
+    NeedsInode,
+}
+
+/// The state in which the program leaves another topic before the disk is full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Leftover {
+    Nothing,
+    /// The topic has no records.
+    Unused,
+    /// The process is killed while it creates the topic.
+    Interrupted,
+    /// The topic is deleted, and its folder may wait for its delay.
+    Deleted,
+}
 
 /// The fate of the process that has filled the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +69,11 @@ struct Stage<'a> {
     deletion: Deletion,
     /// Whether another process takes the last blocks, also those that a close has released.
     is_contended: bool,
+    creation: Creation,
+    leftover: Leftover,
+    mode: DirMode,
+    /// Whether the program appends in atomic commits.
+    is_atomic: bool,
 }
 
 pub(super) fn check(run: &Run) -> Result<(), Failure> {
@@ -51,9 +82,11 @@ pub(super) fn check(run: &Run) -> Result<(), Failure> {
     run.device.disk.set_capacity(None);
 
     stage.run_processes().map_err(|error| {
-        let Stage { ending, deletion, is_contended, topics, .. } = &stage;
-        format!("{error} ({ending:?}, {deletion:?}, {} topics, contended: {is_contended})", topics.len())
-            .into()
+        let Stage { ending, deletion, is_contended, topics, creation, leftover, mode, is_atomic, .. } =
+            &stage;
+        let disk = format!("{creation:?}, contended: {is_contended}");
+        let program = format!("{mode:?}, {} topics, {leftover:?}, atomic: {is_atomic}", topics.len());
+        format!("{error} ({disk}, {program}, {ending:?}, {deletion:?})").into()
     })
 }
 
@@ -62,7 +95,7 @@ fn step<T>(name: &str, result: Result<T, Failure>) -> Result<T, Failure> {
 }
 
 /// A close may fail for lack of space, and also returns the errors that background tasks had for that reason.
-fn close(subject: &Subject) -> Result<(), Failure> {
+pub(super) fn close(subject: &Subject) -> Result<(), Failure> {
     step("the close", subject.close().or_else(|error| if is_disk_full(&error) { Ok(()) } else { Err(error) }))
 }
 
@@ -87,20 +120,39 @@ impl<'a> Stage<'a> {
             topics.push(Topic { name: "next", ..queue });
         }
 
+        let is_unreplicated = run.plan.api == Api::Dir && rng.u8(..3) > 0;
+        let leftover = match (rng.u8(..4), run.plan.api) {
+            (_, Api::Log) => Leftover::Nothing,
+            (0, _) => Leftover::Deleted,
+            // The program of a replica decides itself what to do without a partition.
+            (_, Api::Dir) if !is_unreplicated => Leftover::Nothing,
+            (1, _) => Leftover::Unused,
+            (2, _) => Leftover::Interrupted,
+            _ => Leftover::Nothing,
+        };
+        let ending = [Ending::Continues, Ending::Closes, Ending::Killed][rng.usize(..3)];
+
         Stage {
             run,
             topics,
             value: vec![7; rng.u64(8 * KIB..64 * KIB) as usize],
-            ending: [Ending::Continues, Ending::Closes, Ending::Killed][rng.usize(..3)],
+            ending: if leftover == Leftover::Interrupted { Ending::Killed } else { ending },
             deletion,
             is_contended: rng.bool(),
+            creation: [Creation::Allowed, Creation::NeedsBlocks, Creation::NeedsInode][rng.usize(..3)],
+            leftover,
+            mode: if is_unreplicated { DirMode::Unreplicated } else { DirMode::Replica },
+            is_atomic: is_unreplicated && (leftover == Leftover::Deleted || rng.bool()),
         }
     }
 
     fn run_processes(&self) -> Result<(), Failure> {
         let end = process(DESCRIPTOR_LIMIT, || -> Result<u64, Failure> {
-            let subject = step("the first open", self.open())?;
+            let subject = step("the first open", self.open_first())?;
             let end = step("the filling", self.fill(&subject))?;
+            if self.leftover == Leftover::Interrupted {
+                self.interrupt_creation(&subject)?;
+            }
 
             match self.ending {
                 Ending::Continues => {
@@ -121,7 +173,48 @@ impl<'a> Stage<'a> {
     }
 
     fn open(&self) -> Result<Arc<Subject>, Failure> {
-        Subject::open(&self.run.plan, self.run.device.backend(), &self.topics)
+        Subject::open_as(&self.run.plan, self.run.device.backend(), &self.topics, self.mode)
+    }
+
+    /// Opens the subject while the disk has space, and prepares the leftover.
+    fn open_first(&self) -> Result<Arc<Subject>, Failure> {
+        if self.leftover != Leftover::Deleted {
+            let subject = self.open()?;
+            if self.leftover == Leftover::Unused {
+                subject.create_unused(UNUSED, 3)?;
+            }
+            return Ok(subject);
+        }
+
+        let deleted = Topic { name: "deleted", ..self.topics[0].clone() };
+        let topics = [&self.topics[..], std::slice::from_ref(&deleted)].concat();
+        let subject = Subject::open_as(&self.run.plan, self.run.device.backend(), &topics, self.mode)?;
+        for _ in 0..8 {
+            subject.append(&deleted, 0, &self.value)?;
+        }
+        subject.delete_topic(&deleted)?;
+        Ok(subject)
+    }
+
+    /// Kills the process while it creates a topic, for which the disk briefly has space.
+    fn interrupt_creation(&self, subject: &Subject) -> Result<(), Failure> {
+        let device = &self.run.device;
+        device.disk.set_capacity(None);
+        device.kill_in(Path::new(ROOT).join(format!("{UNUSED}-1")));
+
+        if subject.create_unused(UNUSED, 60).is_ok() {
+            return Err("the creation of a topic has survived the kill".into());
+        }
+        self.leave_free(0);
+        Ok(())
+    }
+
+    fn append(&self, subject: &Subject, topic: &Topic) -> Result<u64, Failure> {
+        if self.is_atomic {
+            subject.append_atomically(topic, &self.value)
+        } else {
+            subject.append(topic, 0, &self.value)
+        }
     }
 
     fn leave_free(&self, bytes: u64) {
@@ -133,19 +226,34 @@ impl<'a> Stage<'a> {
         if self.is_contended {
             self.leave_free(0);
         }
+        if self.creation == Creation::NeedsInode {
+            let disk = &self.run.device.disk;
+            disk.set_inode_limit(Some(disk.used_inodes()));
+        }
     }
 
     /// Appends until the disk is full, and returns the acknowledged end offset.
     fn fill(&self, subject: &Subject) -> Result<u64, Failure> {
         self.leave_free(ROOM);
+        if self.creation == Creation::NeedsBlocks {
+            self.run.device.disk.set_creation_space(XFS_CREATION_SPACE);
+        }
 
         let mut end = 0;
         loop {
-            match subject.append(&self.topics[0], end, &self.value) {
+            match self.append(subject, &self.topics[0]) {
                 Ok(offset) => end = offset,
-                Err(error) if is_disk_full(&error) => return Ok(end),
+                Err(error) if is_disk_full(&error) => break,
                 Err(error) => return Err(error),
             }
+        }
+
+        let entries = self.run.device.disk.names().list_names(Path::new(ROOT))?;
+        match entries.iter().find(|entry| entry.name.to_string_lossy().ends_with("-delete")) {
+            Some(entry) => {
+                Err(format!("an append is refused while {:?} waits for its removal", entry.name).into())
+            }
+            None => Ok(end),
         }
     }
 
@@ -164,6 +272,10 @@ impl<'a> Stage<'a> {
         step("the deletion", deleted)?;
         step("retention", subject.apply_retention(queue))?;
 
+        if self.run.plan.api == Api::Store {
+            // Deleting one segment adds files, and a store takes no appends while its reserve lacks them.
+            self.run.device.disk.set_inode_limit(None);
+        }
         step("the next append", self.refill(subject))?;
         close(subject)
     }
@@ -174,7 +286,7 @@ impl<'a> Stage<'a> {
         let deadline = self.run.now() + self.run.plan.retention_time(topic);
 
         for _ in 0..REFILL.div_ceil(self.value.len() as u64) {
-            while let Err(error) = subject.append(topic, 0, &self.value) {
+            while let Err(error) = self.append(subject, topic) {
                 if !is_disk_full(&error) || self.run.now() > deadline {
                     return Err(error);
                 }

@@ -39,7 +39,17 @@ enum Owner {
     Program,
 }
 
+/// The rules by which a data directory is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DirMode {
+    Replica,
+    Unreplicated,
+}
+
 pub(super) fn is_disk_full(error: &Failure) -> bool {
+    if let Some(io) = error.downcast_ref::<kseg_cleaner::Error>().and_then(kseg_cleaner::Error::io) {
+        return ErrorClass::of(io) == ErrorClass::DiskFull;
+    }
     match error.downcast_ref::<kseg_store::Error>() {
         Some(error) => error.kind() == ErrorKind::DiskFull,
         None => ErrorClass::of(&**error) == ErrorClass::DiskFull,
@@ -50,11 +60,16 @@ fn pairs<'a>(settings: &'a [(&'static str, String)]) -> impl Iterator<Item = (&'
     settings.iter().map(|(key, value)| (*key, value.as_str()))
 }
 
-fn open_dir(plan: &Plan, backend: Arc<dyn Backend>) -> Result<Owner> {
+fn open_dir(plan: &Plan, backend: Arc<dyn Backend>, mode: DirMode) -> Result<Owner> {
     let mut options = LogDirOptions::new(backend.clone());
     options.config.file_delete_delay_ms = plan.delete_delay.as_millis() as i64;
-    let dir = LogDir::open_replica(Path::new(ROOT), options)?;
-    if let Some((_, error)) = dir.load_all(LoadOptions::default())?.failed.pop() {
+    let dir = match mode {
+        DirMode::Replica => LogDir::open_replica(Path::new(ROOT), options)?,
+        DirMode::Unreplicated => LogDir::open_unreplicated(Path::new(ROOT), options)?,
+    };
+    if mode == DirMode::Replica
+        && let Some((_, error)) = dir.load_all(LoadOptions::default())?.failed.pop()
+    {
         return Err(error.into());
     }
 
@@ -75,6 +90,16 @@ fn open_dir(plan: &Plan, backend: Arc<dyn Backend>) -> Result<Owner> {
 impl Subject {
     /// Opens the subject, and creates those of `topics` that do not exist.
     pub(super) fn open(plan: &Plan, backend: Arc<dyn Backend>, topics: &[Topic]) -> Result<Arc<Subject>> {
+        Subject::open_as(plan, backend, topics, DirMode::Replica)
+    }
+
+    /// Works like [`open`](Self::open), with `mode` for a data directory.
+    pub(super) fn open_as(
+        plan: &Plan,
+        backend: Arc<dyn Backend>,
+        topics: &[Topic],
+        mode: DirMode,
+    ) -> Result<Arc<Subject>> {
         let owner = match plan.api {
             Api::Store => {
                 let builder = Store::builder().custom_backend(backend.clone());
@@ -85,7 +110,7 @@ impl Subject {
                         .open(ROOT)?,
                 )
             }
-            Api::Dir => open_dir(plan, backend.clone())?,
+            Api::Dir => open_dir(plan, backend.clone(), mode)?,
             Api::Log => Owner::Program,
         };
 
@@ -162,7 +187,7 @@ impl Subject {
             match (is_synced, self.is_async) {
                 (false, _) => drop(writer.flush()?),
                 (true, false) => writer.sync()?,
-                (true, true) => block_on(writer.sync_async())?,
+                (true, true) => block_on(writer.sync_async()).inspect_err(|_| writer.clear())?,
             }
         }
 
@@ -170,6 +195,31 @@ impl Subject {
             log.advance_high_watermark(log.log_end_offset());
         }
         Ok(log.log_end_offset().get().unsigned_abs())
+    }
+
+    /// Appends one record in an atomic commit of a data directory. Returns the end offset.
+    pub(super) fn append_atomically(&self, topic: &Topic, value: &[u8]) -> Result<u64> {
+        let Owner::Dir { dir, .. } = &self.owner else {
+            unreachable!("the call is that of a data directory")
+        };
+        let log = &self.logs[topic.name];
+
+        let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+        writer.try_buffer(None, None, Some(value), &[])?;
+        dir.commit_atomically(&[], &mut [&mut writer]).inspect_err(|_| writer.clear())?;
+        Ok(log.log_end_offset().get().unsigned_abs())
+    }
+
+    /// Creates a topic with several partitions, and uses none of them.
+    pub(super) fn create_unused(&self, name: &str, partitions: u16) -> Result<()> {
+        match &self.owner {
+            Owner::Store(store) => {
+                drop(store.topic_with(name, TopicConfig::new().partitions(partitions.into()))?)
+            }
+            Owner::Dir { dir, .. } => drop(dir.create_topic(name, partitions.into(), [])?),
+            Owner::Program => unreachable!("a lone log has no topics"),
+        }
+        Ok(())
     }
 
     /// Deletes the records below `offset`. In a store, a consumer saves that position first.
