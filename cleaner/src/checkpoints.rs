@@ -65,7 +65,9 @@ impl Checkpoints {
     /// Sets the directory that the path `dir` stands for. Without an anchor, it is whichever directory has the path.
     pub(crate) fn anchor(&mut self, dir: &Path, anchor: Option<&DirAnchor>) {
         match anchor {
-            Some(anchor) => self.anchored.insert(dir.to_path_buf(), anchor.wrap(self.backend.clone())),
+            Some(anchor) => {
+                self.anchored.insert(dir.to_path_buf(), anchor.wrap_relieved(self.backend.clone()))
+            }
             None => self.anchored.remove(dir),
         };
     }

@@ -513,7 +513,7 @@ pub trait RawFile: Debug + Send + Sync {
     /// Notifies a simulated disk that a wrapper made a sync of this file fail. An engine keeps the default.
     fn sync_failed(&self) {}
 
-    /// Splits a file of [`with_relief`](crate::with_relief) into its parts. Any other file keeps the default.
+    /// Splits a file of [`Relief::wrap`] into its parts. Any other file keeps the default.
     #[doc(hidden)]
     fn without_relief(&self) -> Option<(Arc<dyn RawFile>, Relief)> {
         None

@@ -78,10 +78,7 @@ pub mod units;
 #[doc(hidden)]
 pub use crate::append::flush_mark::unflushed_from;
 #[doc(hidden)]
-pub use crate::backend::{
-    relief::{FreeSpace, Relief},
-    relieved::with_relief,
-};
+pub use crate::backend::relief::{FreeSpace, Relief};
 #[cfg(all(loom, uring))]
 #[doc(hidden)]
 pub use crate::engine::uring::ring::mailbox::model::BareMailbox;

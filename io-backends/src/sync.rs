@@ -78,7 +78,6 @@ pub(crate) fn repeat_in_background(disk: DiskId, job: impl FnMut() -> bool + Sen
 
 pub use disk::DiskId;
 pub(crate) use env::atomic::{AtomicBool, AtomicU32, AtomicU64};
-#[cfg(feature = "testing")]
 pub(crate) use env::sleep;
 pub(crate) use env::{Condvar, Mutex, MutexGuard, RwLock, Thread, current, now, on_threads, park, yield_now};
 pub use fork::PerProcess;

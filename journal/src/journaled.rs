@@ -74,7 +74,7 @@ impl<T: Target> Journaled<T> {
     /// Also fails on an I/O error, after which the call can be repeated.
     pub fn open(backend: Arc<dyn Backend>, dir: &Path, size_max: u64, target: T) -> Result<Self, IoError> {
         let (anchor, held) = DirAnchor::lock(&backend, dir, |_| Ok(Box::new(NoLock)))?;
-        let backend = anchor.wrap(backend);
+        let backend = anchor.wrap_relieved(backend);
         for name in LOG_DIR_FILES {
             if backend.names().stat(&dir.join(name))?.is_some() {
                 let cause = "this is a data directory of kseg-log; give the journal a directory of its own";

@@ -50,7 +50,9 @@ impl Replacement {
         for kind in FileKind::OF_SEGMENT {
             backend.names().remove(&dir.join(file_name(base, kind, Suffix::Cleaned)))?;
         }
-        let segment = Segment::create_as(backend, dir, base, Suffix::Cleaned, config, now_ms)?;
+        // The swap renames the index files, so a full disk must fail their creation.
+        let segment =
+            Segment::create_as(backend, dir, base, Suffix::Cleaned, config, now_ms)?.requiring_index_files();
         // Only a hint, so errors are ignored.
         drop(segment.log.open()?.file().submit(Op::Advise { range: 0..0, how: Advice::Background }).wait());
         Ok(Replacement { segment, aborted: 0, ticket: None, advised: AtomicU64::new(0) })

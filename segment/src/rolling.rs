@@ -96,10 +96,10 @@ impl RollingLog {
         }
 
         let names = backend.names();
-        names.create_dir_all(dir)?;
+        DirAnchor::create(names, dir, || names.create_dir_all(dir))?;
         names.sync_ancestors(dir)?;
         let (anchor, lock) = DirAnchor::lock(&backend, dir, |names| names.lock_subdir(dir, ".lock"))?;
-        let backend = anchor.wrap(backend);
+        let backend = anchor.wrap_relieved(backend);
         let names = backend.names();
 
         let listing = Listing::read(names, dir)?;

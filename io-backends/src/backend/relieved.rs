@@ -6,12 +6,12 @@
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 
-use super::relief::{FreeSpace, Relief};
+use super::relief::Relief;
 use super::{Backend, Entry, FileCaps, Kind, Namespace, OpenHow, RawFile, Stat};
 use crate::align::Align;
 use crate::error::IoError;
@@ -20,11 +20,13 @@ use crate::os::lock::Held;
 use crate::os::mmap::{MapAccess, MappedRegion};
 use crate::ticket::Ticket;
 
-/// Returns a backend that asks `owner` for space when the disk is full, and then repeats the call. Not part of the stable API.
-///
-/// Removals and syncs are never repeated.
-pub fn with_relief(backend: Arc<dyn Backend>, owner: Weak<dyn FreeSpace>) -> Arc<dyn Backend> {
-    Arc::new(Relieved { inner: backend, relief: Relief::new(owner) })
+impl Relief {
+    /// Returns a backend that frees space when the disk is full, and then repeats the call.
+    ///
+    /// Removals and syncs are never repeated.
+    pub fn wrap(&self, backend: Arc<dyn Backend>) -> Arc<dyn Backend> {
+        if self.is_none() { backend } else { Arc::new(Relieved { inner: backend, relief: self.clone() }) }
+    }
 }
 
 #[derive(Debug)]

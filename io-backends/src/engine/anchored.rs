@@ -15,6 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use crate::backend::relief::{Attempts, Relief, is_full};
 use crate::backend::{Backend, Entry, Kind, Namespace, OpenHow, RawFile, Stat};
 use crate::error::IoError;
 use crate::op::Done;
@@ -54,10 +55,13 @@ impl DirAnchor {
         lock: impl FnOnce(&dyn Namespace) -> Result<Box<dyn Held>, IoError>,
     ) -> Result<(DirAnchor, Box<dyn Held>), IoError> {
         let names = backend.names();
-        let (stat, scope) = Scope::Trace(None).run(|| match names.stat(dir)? {
-            None => names.create_dir_all(dir).and_then(|()| names.stat(dir)),
-            found => Ok(found),
-        });
+        let trace = || Scope::Trace(None).run(|| names.stat(dir));
+        let (mut stat, mut scope) = trace();
+        if matches!(stat, Ok(None)) {
+            DirAnchor::create(names, dir, || names.create_dir_all(dir))?;
+            (stat, scope) = trace();
+        }
+
         let modified = stat?.map(|stat| stat.modified);
         let anchor = match scope {
             Scope::Trace(Some(root)) if root.is_dir() => Some(Anchor::open(&root, true)),
@@ -69,7 +73,7 @@ impl DirAnchor {
         };
         let anchor = anchor.transpose().map_err(|source| IoError::new("open", dir, source))?.map(Arc::new);
         let this = DirAnchor { dir: dir.into(), anchor };
-        let lock = lock(this.wrap(Arc::clone(backend)).names())?;
+        let lock = lock(this.wrap_relieved(Arc::clone(backend)).names())?;
         let guard = AnchoredLock { _lock: lock, anchor: this.anchor.clone() };
         Ok((this, Box::new(guard)))
     }
@@ -90,6 +94,37 @@ impl DirAnchor {
         self.anchor.as_ref().map(|anchor| anchor.disk())
     }
 
+    /// Returns the relief from the deleted files that wait on the directory's disk. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn relief(&self) -> Relief {
+        self.disk().map_or(Relief::NONE, Relief::of_disk)
+    }
+
+    /// Works like [`wrap`](Self::wrap), and applies the [`relief`](Self::relief). Not part of the stable API.
+    #[doc(hidden)]
+    pub fn wrap_relieved(&self, backend: Arc<dyn Backend>) -> Arc<dyn Backend> {
+        self.relief().wrap(self.wrap(backend))
+    }
+
+    /// Calls `create` for a directory that has no anchor yet, with the relief of the disk above it. Not part of the stable API.
+    ///
+    /// # Errors
+    /// Returns the last error of `create`.
+    #[doc(hidden)]
+    pub fn create(
+        names: &dyn Namespace,
+        dir: &Path,
+        create: impl Fn() -> Result<(), IoError>,
+    ) -> Result<(), IoError> {
+        let error = match create() {
+            Err(error) if is_full(&error) => error,
+            created => return created,
+        };
+
+        let relief = disk_above(names, dir).map_or(Relief::NONE, Relief::of_disk);
+        if relief.helps(&error, &mut Attempts::default()) { relief.retry(create) } else { Err(error) }
+    }
+
     /// Returns a backend that forwards to `backend` and applies this anchor to the paths in the directory.
     pub fn wrap(&self, backend: Arc<dyn Backend>) -> Arc<dyn Backend> {
         match self.anchor.clone() {
@@ -97,6 +132,16 @@ impl DirAnchor {
             None => backend,
         }
     }
+}
+
+/// Returns the disk of the nearest existing directory above `dir`, if `names` has real files.
+fn disk_above(names: &dyn Namespace, dir: &Path) -> Option<DiskId> {
+    dir.ancestors().find_map(|above| {
+        let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
+        let (_, scope) = Scope::Trace(None).run(|| names.stat(above));
+        let Scope::Trace(Some(real)) = scope else { return None };
+        fs::metadata(real).ok().map(|metadata| DiskId::of(&metadata))
+    })
 }
 
 #[derive(Debug)]

@@ -146,6 +146,11 @@ impl SharedJournal {
         self.backend.names().available_space(&self.dir).unwrap_or(u64::MAX)
     }
 
+    /// Works like [`free_space`](Self::free_space). If less than `bytes` are free, removes the waiting files of the disk first.
+    pub(crate) fn free_space_for(&self, bytes: usize) -> u64 {
+        self.shared.removals.free_space_for(bytes as u64).unwrap_or(u64::MAX)
+    }
+
     /// Returns an empty buffer for an entry.
     pub(crate) fn take_buffer(&self) -> Vec<u8> {
         std::mem::take(&mut *self.buffer.lock())

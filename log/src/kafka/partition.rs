@@ -420,9 +420,19 @@ impl Inner {
         self.check_writable()
     }
 
+    /// Returns the free disk space, if it is known. If that is less than `bytes`, removes the waiting files of the disk first.
+    pub(crate) fn free_space_for(&self, bytes: u64) -> Option<u64> {
+        self.removals.free_space_for(bytes)
+    }
+
+    /// Returns whether less than `bytes` are free. Removes no files.
+    pub(crate) fn has_less_space_than(&self, bytes: u64) -> bool {
+        self.backend.names().available_space(&self.dir).is_some_and(|free| free < bytes)
+    }
+
     /// Fails if the disk is too full for `size` bytes. A write that is bound to fail could use up a store's reserve.
     pub(crate) fn check_space(&self, size: usize) -> Result<()> {
-        match self.backend.names().available_space(&self.dir) {
+        match self.free_space_for(size as u64) {
             Some(free) if free < size as u64 => {
                 Err(IoError::new("write", &self.dir, ErrorKind::StorageFull.into()).into())
             }

@@ -140,7 +140,7 @@ pub fn repair_unopened(
     partition: &TopicPartition,
     extent: Extent,
 ) -> Result<Vec<Step>> {
-    let backend = dir.anchor().wrap(buffered);
+    let backend = dir.anchor().wrap_relieved(buffered);
     let shared = &dir.inner.shared;
     shared.health.check()?;
 
@@ -163,7 +163,7 @@ fn repair_before_replay(
     buffered: Arc<dyn Backend>,
     partition: &TopicPartition,
 ) -> Result<()> {
-    let backend = dir.shared.anchor.wrap(buffered);
+    let backend = dir.shared.anchor.wrap_relieved(buffered);
     let draft = plan_damaged(dir, &backend, partition, true)?;
     apply(dir, &backend, draft.actions)
 }

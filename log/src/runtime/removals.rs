@@ -4,8 +4,10 @@
 //! |---|---|
 //! | A delay passes | The removal runs in the background. Those of one log run in order, on one thread at a time. |
 //! | A deletion or a roll finds little free space | All delays end. |
-//! | A call finds the disk full | It runs all removals itself, and is repeated. So it does for the other queues of that disk. |
+//! | A call lacks bytes or inodes | It runs the removals of all queues on that disk itself, and is repeated. |
 //! | A log is closed or dropped | Its removals are discarded, which closes their files. |
+//!
+//! A store runs its removals itself, without a delay. Its calls only run those of the other queues.
 //!
 //! The call that finds the disk full can hold any lock of a log. A removal therefore takes none of them.
 
@@ -14,7 +16,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use kseg_io_backends::{Backend, DirAnchor, DiskId, FreeSpace, PerProcess, with_relief};
+use kseg_io_backends::{Backend, DirAnchor, FreeSpace, Relief};
 use kseg_segment::Segment;
 
 use crate::runtime::scheduler::{Scheduler, run_isolated};
@@ -22,9 +24,6 @@ use crate::sync::Mutex;
 
 /// The free space that waiting files leave for small files and preallocation.
 const SPACE_MIN: u64 = 2 << 20;
-
-/// The queues on each real disk.
-static QUEUES: PerProcess<Mutex<BTreeMap<DiskId, Vec<Weak<Removals>>>>> = PerProcess::new(Mutex::default);
 
 /// The log whose files a removal deletes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,7 +71,7 @@ pub(crate) struct Removals {
     backend: Arc<dyn Backend>,
     scheduler: Arc<dyn Scheduler>,
     dir: PathBuf,
-    disk: Option<DiskId>,
+    relief: Relief,
     /// Never held across I/O.
     state: Mutex<State>,
 }
@@ -123,23 +122,17 @@ impl Removals {
         dir: &Path,
         anchor: &DirAnchor,
     ) -> Arc<Removals> {
-        let removals = Arc::new(Removals {
+        Arc::new_cyclic(|this: &Weak<Removals>| Removals {
             backend: Arc::clone(backend),
             scheduler: Arc::clone(scheduler),
             dir: dir.to_owned(),
-            disk: if scheduler.holds_removals() { None } else { anchor.disk() },
+            relief: if scheduler.holds_removals() {
+                anchor.relief()
+            } else {
+                Relief::with_owner(anchor.disk(), this.clone())
+            },
             state: Mutex::default(),
-        });
-
-        if let Some(disk) = removals.disk {
-            let mut queues = QUEUES.get().lock();
-            let queues = queues.entry(disk).or_default();
-            if queues.len() == queues.capacity() {
-                queues.retain(|queue| queue.strong_count() > 0);
-            }
-            queues.push(Arc::downgrade(&removals));
-        }
-        removals
+        })
     }
 
     /// Returns the backend of the directory, whose calls run no removals.
@@ -147,12 +140,16 @@ impl Removals {
         Arc::clone(&self.backend)
     }
 
-    /// Returns a wrapper of `backend` that runs the removals when the disk is full.
-    pub(crate) fn relieve(self: &Arc<Self>, backend: Arc<dyn Backend>) -> Arc<dyn Backend> {
-        if self.scheduler.holds_removals() {
-            return backend;
-        }
-        with_relief(backend, Arc::<Self>::downgrade(self))
+    /// Returns a wrapper of `backend` that runs the removals of the disk when it is full.
+    pub(crate) fn relieve(&self, backend: Arc<dyn Backend>) -> Arc<dyn Backend> {
+        self.relief.wrap(backend)
+    }
+
+    /// Returns the free space, if it is known. If that is less than `bytes`, runs the removals of the disk first.
+    ///
+    /// The caller may hold any lock of a log.
+    pub(crate) fn free_space_for(&self, bytes: u64) -> Option<u64> {
+        self.relief.free_space_for(bytes, || self.backend.names().available_space(&self.dir))
     }
 
     /// Runs `removal` after `delay_ms`, or earlier if space runs out. Readers must no longer find its files.
@@ -287,18 +284,6 @@ impl Removals {
         self.run(number, &removal);
     }
 
-    /// Runs all removals for a call that has found the disk full. Returns the number that have ever succeeded.
-    fn run_for_space(&self) -> u64 {
-        let all = self.state.lock().list(0);
-        for (number, removal) in all {
-            // The caller may be in the middle of a call on that very segment.
-            if removal.segment.as_ref().is_none_or(|segment| segment.try_abandon_deleted()) {
-                self.run(number, &removal);
-            }
-        }
-        self.state.lock().succeeded
-    }
-
     /// Runs a removal whose segment is closed.
     fn run(&self, number: u64, removal: &Removal) {
         let mut work = removal.work.lock();
@@ -311,19 +296,18 @@ impl Removals {
 }
 
 impl FreeSpace for Removals {
-    fn free_space(&self) -> u64 {
-        let mut succeeded = self.run_for_space();
-
-        let queues = self.disk.and_then(|disk| QUEUES.get().lock().get(&disk).cloned());
-        for other in queues.iter().flatten().filter_map(Weak::upgrade) {
-            if std::ptr::eq(&*other, self) {
-                continue;
+    fn free_space(&self) {
+        let all = self.state.lock().list(0);
+        for (number, removal) in all {
+            // The caller may be in the middle of a call on that very segment.
+            if removal.segment.as_ref().is_none_or(|segment| segment.try_abandon_deleted()) {
+                self.run(number, &removal);
             }
-            // The caller may only have reached a quota of its own.
-            succeeded +=
-                if other.is_space_low(0) { other.run_for_space() } else { other.state.lock().succeeded };
         }
-        succeeded
+    }
+
+    fn freed(&self) -> u64 {
+        self.state.lock().succeeded
     }
 }
 

@@ -379,7 +379,7 @@ impl StoreBuilder {
             kseg_log::Error::Topics { .. } => explain(&*backend, path, error.into()),
             other => other.into(),
         })?;
-        let backend = dir.anchor().wrap(backend);
+        let backend = dir.anchor().wrap_relieved(backend);
         reserve.anchor(dir.anchor());
         let entries = backend.names().list_names(path).map_err(Error::storage)?;
         reserve.holds.remove_leftovers(&*backend, &entries).map_err(Error::storage)?;

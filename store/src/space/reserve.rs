@@ -372,7 +372,7 @@ impl Reserve {
 
     /// Keeps the spares in the directory that was locked, even if its path changes.
     pub(crate) fn anchor(&self, anchor: &DirAnchor) {
-        *self.anchored.lock() = anchor.wrap(self.backend.clone());
+        *self.anchored.lock() = anchor.wrap_relieved(self.backend.clone());
     }
 
     fn own_backend(&self) -> Arc<dyn Backend> {

@@ -271,7 +271,9 @@ impl<B: Buffered> JournalWrite<'_, '_, B> {
 
         let room = match (self.delivery, kind) {
             (Delivery::Tail, _) => self.journal.make_room(size, self.owners.len()),
-            (Delivery::Segment, EntryKind::Atomic) if self.journal.free_space() < size as u64 => Room::None,
+            (Delivery::Segment, EntryKind::Atomic) if self.journal.free_space_for(size) < size as u64 => {
+                Room::None
+            }
             (Delivery::Segment, _) => Room::Enough,
         };
         match (room, kind) {

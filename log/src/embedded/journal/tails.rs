@@ -213,7 +213,7 @@ impl SharedJournal {
         }
         if room != Room::Enough {
             self.tails.write(0);
-            space = check();
+            space = Space { free: self.free_space_for(self.tails.used() + bytes), checked: Instant::now() };
             room = self.tails.room(bytes, logs, space.free);
         }
 

@@ -216,7 +216,7 @@ fn check_or_create(backend: &dyn Backend, path: &Path) -> Result<()> {
     }
     backend.check_dir(path)?;
     if stat.is_none() {
-        names.create_dir_all(path)?;
+        DirAnchor::create(names, path, || names.create_dir_all(path))?;
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use crate::kafka::partition::{Inner, Log, Writer};
 use crate::sync::Ordering;
 
 /// The free disk space from which a store removes deleted records from its epoch checkpoint.
-const TRIM_SPACE_MIN: usize = 1 << 20;
+const TRIM_SPACE_MIN: u64 = 1 << 20;
 
 /// # Leader epochs
 impl Log {
@@ -291,7 +291,7 @@ impl Inner {
         let saves_space = || {
             self.dir_rules().spares_reserve
                 && self.start_file.offset() >= Some(start)
-                && self.check_space(TRIM_SPACE_MIN).is_err()
+                && self.has_less_space_than(TRIM_SPACE_MIN)
         };
         if has_changed && !saves_space() {
             self.write_epochs_later(deferred);

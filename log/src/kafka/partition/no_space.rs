@@ -73,7 +73,7 @@ impl Inner {
     pub(super) fn needs_space_of_active(&self) -> bool {
         let size = self.segments().active().map_or(0, |active| active.size());
         let is_deleted = size > 0 && self.marks().log_start == self.log_end();
-        is_deleted && !self.has_reserve && self.check_space(size as usize).is_err()
+        is_deleted && !self.has_reserve && self.has_less_space_than(size)
     }
 
     /// Rolls, so that the active segment can be deleted. Returns `false` if the deletion of the others must free space first.

@@ -329,7 +329,7 @@ impl Log {
 fn claim_folder(backend: &dyn Backend, dir: &Path) -> Result<Box<dyn Held>> {
     let names = backend.names();
     match names.stat(dir)? {
-        None => names.create_dir_durably(dir)?,
+        None => DirAnchor::create(names, dir, || names.create_dir_durably(dir))?,
         Some(stat) if stat.kind != Kind::Dir => {
             return Err(Error::NotADirectory { path: dir.to_path_buf(), found: "a file" });
         }
