@@ -49,6 +49,7 @@ mod indexes;
 mod log_file;
 mod point_read;
 mod recent_appends;
+mod recycle;
 mod replacement;
 mod rolling;
 mod scan;

@@ -143,9 +143,14 @@ impl Evict for LogFile {
 }
 
 impl LogFile {
-    /// Creates an empty file. Fails if it already exists.
-    pub(crate) fn create(backend: Arc<dyn Backend>, path: PathBuf, preallocate: Option<u64>) -> Result<Self> {
-        let file = open_file(&*backend, &path, OpenHow::CreateNew)?;
+    /// Starts an empty file, which `how` either creates or opens.
+    pub(crate) fn create(
+        backend: Arc<dyn Backend>,
+        path: PathBuf,
+        how: OpenHow,
+        preallocate: Option<u64>,
+    ) -> Result<Self> {
+        let file = open_file(&*backend, &path, how)?;
         let sized = preallocate.map_or(Ok(0), |len| file.submit(Op::SetLen { len }).wait().result);
         // A leftover file would be loaded as a segment.
         let open =

@@ -226,13 +226,18 @@ impl RollingLog {
     }
 
     fn roll(&mut self) -> Result<()> {
+        self.roll_with(|sealed, base| {
+            Segment::create(Arc::clone(&sealed.backend), &sealed.dir(), base, sealed.config.clone(), NO_TIME)
+        })
+    }
+
+    /// Seals the active segment, and continues in the one that `create` returns for it and the next offset.
+    fn roll_with(&mut self, create: impl FnOnce(&Segment, Offset) -> Result<Segment>) -> Result<()> {
         self.is_rolling = true;
         self.active.seal()?;
         self.flush()?;
 
-        let Segment { backend, config, .. } = &self.active;
-        let next =
-            Segment::create(Arc::clone(backend), &self.dir, self.next_offset, config.clone(), NO_TIME)?;
+        let next = create(&self.active, self.next_offset)?;
         self.sealed.push(std::mem::replace(&mut self.active, next));
         self.is_dir_synced = false;
         self.is_rolling = false;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kseg_format::Offset;
 use kseg_index::TimestampOffset;
-use kseg_io_backends::Backend;
+use kseg_io_backends::{Backend, OpenHow};
 
 use crate::append::NEXT_UNKNOWN;
 use crate::config::SegmentConfig;
@@ -130,12 +130,12 @@ impl Segment {
         now_ms: i64,
     ) -> Result<Segment> {
         let path = dir.join(file_name(base, FileKind::Log, suffix));
-        let log = LogFile::create(backend.clone(), path, config.preallocate)?;
+        let log = LogFile::create(backend.clone(), path, OpenHow::CreateNew, config.preallocate)?;
         Ok(Self::from_parts(backend, dir, base, suffix, config, now_ms, log, true))
     }
 
-    #[allow(clippy::too_many_arguments, reason = "private constructor shared by `create` and `open`")]
-    fn from_parts(
+    #[allow(clippy::too_many_arguments, reason = "private constructor shared by the others")]
+    pub(crate) fn from_parts(
         backend: Arc<dyn Backend>,
         dir: &Path,
         base: Offset,

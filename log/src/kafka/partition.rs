@@ -490,7 +490,17 @@ impl Inner {
 
     pub(crate) fn new_segment(&self, base: Offset) -> Result<Arc<Segment>> {
         let config = self.segment_config();
-        let segment = Segment::create(self.backend.clone(), &self.dir, base, config, self.clock.now_ms());
+        self.adopt_new_segment(Segment::create(
+            self.backend.clone(),
+            &self.dir,
+            base,
+            config,
+            self.clock.now_ms(),
+        ))
+    }
+
+    /// Takes the result of creating a segment, which may have changed the folder even if it has failed.
+    fn adopt_new_segment(&self, segment: kseg_segment::Result<Segment>) -> Result<Arc<Segment>> {
         // This precedes the publication of the segment, so a flush that sees the segment also sees the change.
         self.note_dir_change();
         Ok(self.share_segment(segment.map_err(|e| self.wrap(e))?))

@@ -12,7 +12,8 @@ use crate::Result;
 impl RollingLog {
     /// Durably deletes the segments whose records are all below `offset`, except the last one. Returns the new first offset.
     ///
-    /// If `offset` is the end of the log and the last segment is larger than the free disk space, an empty one replaces it.
+    /// If `offset` is the end of the log, an empty segment replaces a last one that is larger than the free disk space, or whose
+    /// roll has failed. That needs no free block or inode.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if `offset` is after the end of the log. [`Error::Io`] if a deletion fails. The call can be
@@ -25,12 +26,14 @@ impl RollingLog {
         }
 
         let free = || self.active.backend.names().available_space(&self.dir);
-        let frees_last = offset == self.next_offset && free().is_some_and(|free| free < self.active.size());
+        let size = self.active.size();
+        let is_in_the_way = || self.is_rolling || free().is_some_and(|free| free < size);
+        let frees_last = offset == self.next_offset && size > 0 && is_in_the_way();
 
-        // This comes first, because a roll needs an inode.
+        // This comes first, because it frees space for the roll.
         self.delete_sealed_before(offset)?;
         if frees_last {
-            self.roll()?;
+            self.roll_with(|sealed, base| sealed.create_successor(base, sealed.config.clone(), NO_TIME))?;
             self.delete_sealed_before(offset)?;
         }
         Ok(self.offsets().start)

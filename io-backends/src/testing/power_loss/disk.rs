@@ -425,6 +425,8 @@ impl File {
             image.apply(&change, &mut Choice::All);
         }
         self.durable = image.finish();
+        // No store through a map reaches an empty file, so the file can be reused.
+        self.mapped &= self.len > 0 || !self.pending.is_empty();
         if self.mapped && self.unwritten.is_empty() {
             // A sync also saves stores through a map.
             let _ = self.handle.read_at(&mut self.durable, 0);

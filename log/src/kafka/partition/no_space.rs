@@ -2,6 +2,7 @@
 //!
 //! A deletion needs up to two new files: the start file, and the producer snapshot at the new first segment. Another program can
 //! take each freed block, so they are written over the time index of a deleted segment, which has an inode and a block.
+//! The deletion of the active segment also needs a new `.log` file, for which that segment gives up its offset index.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use crate::error::{Error, Result};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::replay_warnings::ReplayWarnings;
 use crate::kafka::partition::retention::RetentionReport;
+use crate::kafka::partition::roll::Sealed;
 use crate::kafka::partition::{Inner, Writer};
 use crate::kafka::producer::SnapshotStore;
 
@@ -84,13 +86,18 @@ impl Inner {
     ) -> Result<bool> {
         let can_wait = !self.has_reserve && self.segments().as_slice().len() > 1;
         let prepared = if self.syncs_before_roll() { self.write_or_clear_new_epochs() } else { Ok(()) };
-        match prepared.and_then(|()| self.roll(writer, deferred, None)) {
+        match prepared.and_then(|()| self.roll_as(writer, deferred, None, Sealed::Obsolete)) {
             Err(error) if error.is_disk_full() && can_wait => {
                 self.background_errors.note("roll", Err::<(), _>(error));
                 Ok(false)
             }
             rolled => rolled.map(|_| true),
         }
+    }
+
+    /// Works like [`new_segment`](Self::new_segment) after the sealed segment `obsolete`, even if the disk creates no file.
+    pub(super) fn successor_of(&self, obsolete: &Segment, base: Offset) -> Result<Arc<Segment>> {
+        self.adopt_new_segment(obsolete.create_successor(base, self.segment_config(), self.clock.now_ms()))
     }
 
     /// Writes the snapshot at the segment `base` if its roll has left it out. Returns it if the disk is still full.

@@ -16,6 +16,14 @@ use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::sync::Ordering;
 
+/// The future of the segment that a roll seals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sealed {
+    Kept,
+    /// Its records are deleted or have expired. The roll then needs no new file, so that a full disk cannot prevent the deletion.
+    Obsolete,
+}
+
 /// # Rolling segments
 impl Log {
     /// Seals the active segment, starts a new one and returns its base offset.
@@ -89,6 +97,18 @@ impl Inner {
         deferred: &mut Deferred,
         expected: Option<Offset>,
     ) -> Result<Offset> {
+        let marks = self.marks();
+        let sealed = if marks.log_start >= marks.log_end.offset { Sealed::Obsolete } else { Sealed::Kept };
+        self.roll_as(writer, deferred, expected, sealed)
+    }
+
+    pub(super) fn roll_as(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        expected: Option<Offset>,
+        sealed: Sealed,
+    ) -> Result<Offset> {
         let log_end = self.marks().log_end.offset;
         let base = expected.map_or(log_end, |e| e.max(log_end));
         if self.mode == Mode::Unreplicated && base > log_end {
@@ -144,6 +164,8 @@ impl Inner {
                 }
             }
             self.fence_on(active.seal().map_err(|e| self.wrap(e)))?;
+            // A store takes the new files from its reserve.
+            let avoids_new_files = sealed == Sealed::Obsolete && !self.has_reserve;
             if self.syncs_before_roll() {
                 self.fence_on(active.flush(false).map_err(|e| self.wrap(e)))?;
                 // The file may lag behind a sealed segment only while that is marked as unsynced.
@@ -153,9 +175,16 @@ impl Inner {
                     self.sync_dir_changes()?;
                 }
             } else {
-                self.note_unsynced_roll(&active)?;
+                match self.note_unsynced_roll(&active) {
+                    // A durable segment needs no such file.
+                    Err(error) if error.is_disk_full() && avoids_new_files => {
+                        self.fence_on(active.flush(false).map_err(|e| self.wrap(e)))?;
+                        self.write_or_clear_new_epochs()?;
+                    }
+                    noted => noted?,
+                }
             }
-            self.new_segment(base)?
+            if avoids_new_files { self.successor_of(&active, base)? } else { self.new_segment(base)? }
         };
         *self.segments.write() = Arc::new(segments.with(segment));
         {
