@@ -198,7 +198,8 @@ impl Log {
 impl LogDir {
     /// Opens or creates a data directory that has the only copy of its records, and makes it ready to serve clients.
     ///
-    /// - Every log is recovered, and follows the rules of [`Log::open`].
+    /// - Every log is recovered, and follows the rules of [`Log::open`]. One that lacks the disk space to open stays closed, with
+    ///   a [warning](Self::warnings). Each use and each retention check tries it again.
     /// - The directory gets a manifest of its topics, segments and journal, which reveals the loss of one of them.
     /// - [`commit`](Self::commit) syncs any number of logs at once, through a journal.
     /// - The tasks of [`start_background`](Self::start_background) run. Compaction needs a [cleaner](Self::set_compaction).
@@ -207,7 +208,7 @@ impl LogDir {
     /// `examples/broker` in the repository is a complete program.
     ///
     /// # Errors
-    /// Those of [`open_replica`](Self::open_replica), and that of the first log that cannot be opened or flushed. A lost
+    /// Those of [`open_replica`](Self::open_replica), and that of the first log that fails for another reason. A lost
     /// file or damage fails the call until `kseg repair` has accepted the loss, so that no offset is reused.
     /// [`Error::InvalidArgument`] for a directory of a Kafka cluster, whose newest records may be uncommitted.
     pub fn open(path: impl AsRef<Path>) -> Result<LogDir> {

@@ -41,6 +41,8 @@ pub(crate) struct DirStore {
     resume_size: Mutex<u64>,
     /// The partitions that need no recovery, and have not been opened.
     pub(super) untouched: Mutex<BTreeSet<TopicPartition>>,
+    /// The partitions that a full disk has kept closed since the open of a directory without replicas.
+    postponed: Mutex<BTreeSet<TopicPartition>>,
     /// The warnings about parts of the journal that the replay dropped.
     pub(super) journal_losses: Vec<String>,
 }

@@ -160,6 +160,16 @@ pub(crate) fn start_serving(dir: &LogDir) -> Result<()> {
     dir.start_serving()
 }
 
+/// Tries to open the logs that a full disk has kept closed.
+pub(crate) fn before_retention(dir: &DirInner) {
+    dir.open_postponed();
+}
+
+/// Commits the records of a log that a full disk has kept closed.
+pub(crate) fn before_serving_log(dir: &DirInner, log: &Log) -> Result<()> {
+    dir.commit_if_postponed(log)
+}
+
 /// Returns the claim about a partition, or fails if its folder lacks claimed records.
 pub(crate) fn check_partition(dir: &DirInner, partition: &TopicPartition) -> Result<Option<PartitionClaim>> {
     dir.check_claim(partition)

@@ -25,7 +25,7 @@ fn clean_shutdown_writes_checkpoints_and_a_marker() {
     {
         assert!(files.iter().any(|f| f == name), "{files:?}");
     }
-    assert!(!files.iter().any(|f| f == ".lock"));
+    assert!(files.iter().any(|f| f == ".lock"), "the next open needs no inode");
     let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
     assert!(dir.was_clean() && !list_dir(&bench, DATA).iter().any(|f| f == ".kafka_cleanshutdown"));
     let log = dir.get(&TopicPartition::new("t", 0)).expect("open").expect("a log");

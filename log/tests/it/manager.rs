@@ -37,7 +37,7 @@ fn manager_locks_its_directories_until_shutdown() {
     assert_eq!(refused(LogManager::open_replica(&paths(2), &options(&bench))).kafka_name(), "KafkaException");
     for (path, report) in first.shutdown() {
         assert!(report.expect("stopped").clean);
-        assert!(!list_dir(&bench, path.to_str().expect("text")).contains(&".lock".to_owned()));
+        assert!(!bench.backend.names().is_locked(&path.join(".lock")));
     }
     manager(&bench, 2);
 }

@@ -10,26 +10,25 @@ use crate::topics::catalog::Catalog;
 use crate::topics::dormant::Dormant;
 use crate::{Error, Result};
 
-/// Makes the topics of the `failed` partitions unavailable. Each use of such a topic tries to open it again.
-pub(super) fn set_aside(catalog: &Catalog, failed: &[(TopicPartition, kseg_log::Error)]) -> Result<()> {
+/// Makes the `failed` topics unavailable, each with its cause. Each use of such a topic tries to open it again.
+pub(super) fn set_aside(catalog: &Catalog, failed: Vec<(String, String)>) -> Result<()> {
     if failed.is_empty() {
         return Ok(());
     }
     let claimed = BTreeMap::from_iter(catalog.dir.claimed_logs());
 
-    for (partition, error) in failed {
-        let name = &partition.topic;
-        if catalog.is_unavailable(name) {
+    for (name, cause) in failed {
+        if catalog.is_unavailable(&name) {
             continue;
         }
-        let entry = catalog.dir.topic(name)?;
+        let entry = catalog.dir.topic(&name)?;
         let (id, count) = entry.map_or((Uuid::ZERO, 1), |entry| (entry.id, entry.partitions));
-        let state = |index| claimed.get(&TopicPartition::new(name, index)).copied().unwrap_or_default();
+        let state = |index| claimed.get(&TopicPartition::new(&name, index)).copied().unwrap_or_default();
         let logs: Vec<ClosedLog> = (0..count).map(state).collect();
 
         catalog
             .add_dormant(name.clone(), Dormant { id, logs, is_compacted: false, failed_in_recovery: true });
-        catalog.topics.lock().failed.insert(name.clone(), error.to_string());
+        catalog.topics.lock().failed.insert(name, cause);
     }
     Ok(())
 }

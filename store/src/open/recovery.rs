@@ -21,8 +21,8 @@ use crate::topics::positions::TOPIC;
 use crate::write::queue::OnDamage;
 use crate::{Backend, Error, RecoveryReport, Result};
 
-/// Loads the topics. Unwritable ones become unavailable. So do those with lost files, unless the caller `repairs_losses`
-/// and needs the error. `entries` are those of the store's directory.
+/// Loads the topics. Those that are unwritable or lack space become unavailable. So do those with lost files, unless the caller
+/// `repairs_losses` and needs the error. `entries` are those of the store's directory.
 pub(crate) fn recover(
     store: &Arc<Shared>,
     backend: &dyn Backend,
@@ -77,14 +77,16 @@ pub(crate) fn recover(
             _ => is_permission_denied(error),
         },
         kseg_log::Error::Lost { .. } => !repairs_losses,
-        _ => is_permission_denied(error) && partition.topic != TOPIC,
+        _ if partition.topic == TOPIC => false,
+        _ => is_permission_denied(error) || ErrorClass::of(error) == ErrorClass::DiskFull,
     };
     if !loaded.failed.iter().all(spares_others) {
         Error::combine(
             std::mem::take(&mut loaded.failed).into_iter().map(|(_, error)| error.into()).collect(),
         )?;
     }
-    losses::set_aside(&store.catalog, &loaded.failed)?;
+    let failed = loaded.failed.iter().map(|(partition, error)| (partition.topic.clone(), error.to_string()));
+    losses::set_aside(&store.catalog, failed.collect())?;
 
     // The catalog repeats a flush that fails, and reports its error.
     drop(ensure_all_durable(&dir.loaded_logs()));
@@ -114,7 +116,16 @@ pub(crate) fn recover(
             store.catalog.add_dormant(name.clone(), topic);
             continue;
         }
-        for log in store.catalog.load(name, entry)?.logs() {
+        let topic = match store.catalog.load(name, entry) {
+            // Only the other topics can free the space that its missing partitions need.
+            Err(error) if error.is_disk_full() && name != TOPIC => {
+                warnings.push(format!("topic {name} is unavailable: {error}"));
+                losses::set_aside(&store.catalog, vec![(name.clone(), error.to_string())])?;
+                continue;
+            }
+            loaded => loaded?,
+        };
+        for log in topic.logs() {
             let partition = log.partition();
             if !present.contains(partition) {
                 warnings.push(format!("{partition}: the directory was missing; created an empty partition"));

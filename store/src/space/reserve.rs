@@ -18,15 +18,16 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::CleanShutdown;
+use kseg_format::{CleanShutdown, PartitionMetadata};
 use kseg_io_backends::{Backend, DirAnchor, IoError, Op, OpenHow, Verdict};
-use kseg_log::own_files;
+use kseg_log::{DirKind, own_files, parse_dir_name};
 
 pub(crate) use self::backend::ReserveBackend;
 use crate::space::holds::Holds;
 use crate::sync::{AtomicUsize, Mutex, Ordering, with_local};
 
 const PREFIX: &str = own_files::RESERVE_PREFIX;
+const POSITIONS: &str = own_files::POSITIONS_TOPIC;
 /// The number of large spares. They have the lowest indexes.
 const LARGE: usize = 8;
 const LARGE_BYTES: u64 = 64 << 10;
@@ -37,7 +38,7 @@ const SMALL: usize = 32;
 const PER_PARTITION: usize = 2;
 /// The size of the consumer positions for which the reserve grows at once.
 const POSITIONS_STEP: u64 = 16 << 10;
-/// The number of spares that the [optional files](is_optional) of a restart leave for deletions and positions.
+/// The number of spares that the [optional files](is_optional) of a restart and new partitions leave for deletions and positions.
 const ESSENTIAL: usize = LARGE + 8;
 /// The number of small spares that are never released as free space. The deletion of a topic needs them as files.
 const KEPT: usize = 4;
@@ -116,6 +117,8 @@ struct Spares {
     restored: usize,
     /// Whether the store accepts appends. While it opens or closes, every thread may use the reserve.
     serving: bool,
+    /// Whether the store has begun to load its topics. The repair and the replay before that may take every spare.
+    is_loading: bool,
     /// Whether another process took the space that was last released. A call then gets one attempt, to save spares.
     is_contended: bool,
 }
@@ -137,6 +140,19 @@ fn size_of_spare(index: usize) -> u64 {
 /// while another process takes each freed block, so repeated restarts would use up the reserve.
 fn is_optional(path: &Path) -> bool {
     path.file_stem().is_some_and(|stem| stem == CleanShutdown::FILE_NAME || stem == own_files::MANIFEST)
+}
+
+/// Returns whether `path` is the folder or one of the first files of a new partition, other than that of the positions.
+///
+/// An interrupted creation leaves any number of these to the next open.
+fn starts_partition(path: &Path) -> bool {
+    let name_of = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let name = name_of(path);
+    let is_first_file = name == "00000000000000000000.log" || name.starts_with(PartitionMetadata::FILE_NAME);
+
+    let folder = if is_first_file { path.parent().map(name_of).unwrap_or_default() } else { name };
+    parse_dir_name(&folder)
+        .is_ok_and(|(partition, kind)| kind == DirKind::Current && partition.topic != POSITIONS)
 }
 
 /// Returns whether a write at `position` of `path` belongs to a rewritten segment or a large `.cut` file.
@@ -373,6 +389,7 @@ impl Reserve {
     /// Keeps the spares in the directory that was locked, even if its path changes.
     pub(crate) fn anchor(&self, anchor: &DirAnchor) {
         *self.anchored.lock() = anchor.wrap_relieved(self.backend.clone());
+        self.spares.lock().is_loading = true;
     }
 
     fn own_backend(&self) -> Arc<dyn Backend> {
@@ -385,6 +402,17 @@ impl Reserve {
 
     fn is_permitted(&self) -> bool {
         Permit::is_held() || !self.spares.lock().serving
+    }
+
+    /// Works like [`is_permitted`](Self::is_permitted), but keeps the essential spares from a new partition.
+    fn is_permitted_for(&self, path: &Path) -> bool {
+        if Permit::is_held() {
+            return true;
+        }
+
+        let spares = self.spares.lock();
+        let is_scarce = spares.is_loading && spares.present.len() <= ESSENTIAL;
+        !spares.serving && !(is_scarce && starts_partition(path))
     }
 
     /// Removes from the set the spare that best fits `bytes`, and returns its index.
@@ -423,7 +451,7 @@ impl Reserve {
         mut call: impl FnMut() -> Result<T, IoError>,
     ) -> Result<T, IoError> {
         match self.in_turn(&mut call) {
-            Err(error) if is_full(&error) && self.is_permitted() => {
+            Err(error) if is_full(&error) && self.is_permitted_for(path) => {
                 self.make_room(&mut self.spares.lock(), is_unbounded(path, position), bytes, error, call)
             }
             result => result,
@@ -486,7 +514,7 @@ impl Reserve {
     /// # Errors
     /// Returns `error` if it has another cause, or if the caller may not use the reserve or it has no spare for `path`.
     fn supply(&self, path: &Path, bytes: u64, error: IoError) -> Result<(), IoError> {
-        if !is_full(&error) || !self.is_permitted() {
+        if !is_full(&error) || !self.is_permitted_for(path) {
             return Err(error);
         }
         loop {

@@ -20,7 +20,7 @@ pub(crate) struct Dormant {
     /// The partitions in index order.
     pub(crate) logs: Vec<ClosedLog>,
     pub(crate) is_compacted: bool,
-    /// Whether recovery has reported a lost or unwritable file, so that only the caller tries to open the topic again.
+    /// Whether recovery has reported a lost or unwritable file or a full disk, so that only the caller tries to open the topic again.
     pub(crate) failed_in_recovery: bool,
 }
 
@@ -95,10 +95,12 @@ impl Catalog {
     fn open_dormant(&self, partition: &TopicPartition) -> Result<Arc<Log>> {
         let folder = self.dir.path().join(partition.to_string());
         let mut warnings = Vec::new();
+        let failed_in_recovery =
+            self.topics.lock().dormant.get(&partition.topic).is_some_and(|topic| topic.failed_in_recovery);
         let opened = match self.dir.get(partition) {
             Err(error) => self.repair_and_open(partition, error, &mut warnings).map(Some),
-            // The manifest knows of no records in it.
-            Ok(None) if self.limits.on_damage == OnDamage::Repair => {
+            // The manifest knows of no records in it. Recovery would have created the folder too.
+            Ok(None) if failed_in_recovery || self.limits.on_damage == OnDamage::Repair => {
                 self.dir.get_or_create(partition, None).map(Some)
             }
             opened => opened,

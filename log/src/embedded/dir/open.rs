@@ -159,6 +159,7 @@ impl StoreFiles {
             journal,
             resume_size: Mutex::new(0),
             untouched: Mutex::default(),
+            postponed: Mutex::default(),
             journal_losses: Vec::new(),
         };
         (store, shared)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use kseg_format::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 
 use super::{DirInner, LogDir};
+use crate::embedded::hooks;
 use crate::error::Result;
 use crate::kafka::config::BrokerConfig;
 use crate::runtime::background_error::BackgroundError;
@@ -162,6 +163,8 @@ impl DirInner {
     }
 
     fn retain(&self) {
+        hooks::before_retention(self);
+
         let cleaner = self.compaction();
         for (partition, log) in self.open_logs() {
             let policy = log.config().cleanup_policy;

@@ -200,6 +200,7 @@ impl DirInner {
             }
             let opened = self.track_health(open());
             if let Ok(Some(log)) = &opened {
+                hooks::before_serving_log(self, log)?;
                 {
                     // A configuration change during recovery did not find this log in the table.
                     let resolver = self.config.lock();

@@ -212,8 +212,8 @@ impl DirInner {
             names.sync_dir(&self.path)?;
             report.clean = true;
         }
-        // Like Kafka, remove the file before releasing its lock. A store keeps it, because it must open on a full disk.
-        if !self.is_embedded() {
+        // Like Kafka, remove a broker's file before releasing its lock. The others keep it, so that they open on a full disk.
+        if self.is_broker_dir && !self.is_embedded() {
             names.remove(&self.path.join(LOCK))?;
         }
         Ok(report)
