@@ -7,10 +7,10 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use kseg_format::{LeaderEpoch, Offset, Origin, Uuid};
-use kseg_io_backends::{Backend, BackendSpec, Call, Faulty, Loss, PowerLoss};
+use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Loss, PowerLoss, Verdict};
 use kseg_log::config::BrokerConfig;
-use kseg_log::{Log, LogDir, LogDirOptions, Result};
-use kseg_segment::{RollingLog, SegmentConfig};
+use kseg_log::{BatchWriter, Log, LogDir, LogDirOptions, OpenOptions, Result, TopicPartition};
+use kseg_segment::{Replacement, RollingLog, SegmentConfig};
 
 use crate::own_process::passed_in_own_process;
 use crate::sample::some;
@@ -21,6 +21,8 @@ const BACKENDS: [&str; 6] = ["std", "default", "mmap", "uring", "std+direct", "u
 const CONFIG: [(&str, &str); 3] =
     [("segment.index.bytes", "4096"), ("file.delete.delay.ms", "0"), ("retention.ms", "-1")];
 const SIMULATED_BYTES: u64 = 600_000;
+/// The free space without which XFS creates no file.
+const XFS_CREATION_SPACE: u64 = 190 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Opener {
@@ -112,6 +114,34 @@ impl Disk for Simulated {
     fn lose_power(&mut self) {
         self.disk.cut_at(0);
         self.disk = Arc::new(self.disk.after(Loss::Random(self.disk.calls())));
+    }
+}
+
+/// A simulated disk that creates no file once it is full.
+struct SimulatedXfs(Simulated);
+
+impl Disk for SimulatedXfs {
+    fn backend(&self) -> Arc<dyn Backend> {
+        self.0.backend()
+    }
+
+    fn root(&self) -> PathBuf {
+        self.0.root()
+    }
+
+    fn fill(&self) {
+        self.0.fill();
+        self.0.disk.set_creation_space(XFS_CREATION_SPACE);
+    }
+
+    fn release(&self) {
+        self.0.release();
+    }
+
+    fn lose_power(&mut self) {
+        // XFS logs all changes in order, so the sync of a record covers the names that were created before it.
+        self.0.disk.cut_at(0);
+        self.0.disk = Arc::new(self.0.disk.after(Loss::Bytes));
     }
 }
 
@@ -337,6 +367,209 @@ fn a_full_simulated_disk_is_never_final() {
 }
 
 #[test]
+fn a_disk_that_creates_no_file_is_never_final() {
+    for (seed, spec) in (0..).zip(BACKENDS) {
+        for case in some(10, cases()) {
+            println!("{spec} {case:?}");
+            check_way_out(&mut SimulatedXfs(Simulated::new(spec, seed)), case);
+        }
+    }
+}
+
+#[test]
+fn a_power_loss_while_an_index_becomes_a_segment_reuses_no_offset() {
+    let openers = [Opener::Log, Opener::UnreplicatedLog, Opener::Dir, Opener::UnreplicatedDir];
+    for (opener, spec) in openers.into_iter().zip(BACKENDS) {
+        let disk = Simulated::new(spec, 0);
+        let first = Opened::new(&disk, opener);
+        (0..12).try_for_each(|_| append(&first.log, 0)).unwrap();
+        first.close().unwrap();
+
+        for calls in 0.. {
+            let copy =
+                Simulated { disk: Arc::new(disk.disk.after(Loss::Nothing)), is_contended: Arc::default() };
+            let copy = SimulatedXfs(copy);
+            let second = Opened::new(&copy, opener);
+            second.log.advance_high_watermark(Offset::new(12));
+            copy.fill();
+            copy.0.disk.cut_at(copy.0.disk.calls() + calls);
+            let stored = second.log.delete_records_before_durable(Offset::new(12));
+            let is_freed = stored.is_ok() && second.log.delete_old_segments().is_ok();
+
+            for loss in [Loss::Nothing, Loss::Everything, Loss::Bytes, Loss::Random(calls)] {
+                println!("{opener:?} {calls} {loss:?}");
+                let found =
+                    Simulated { disk: Arc::new(copy.0.disk.after(loss)), is_contended: Arc::default() };
+                let last = Opened::new(&found, opener);
+                let start = if stored.is_ok() || last.log.log_start_offset() > Offset::ZERO { 12 } else { 0 };
+                append(&last.log, 0).unwrap();
+                assert_records(&last.log, start..13);
+            }
+            if is_freed {
+                assert_eq!(second.log.size(), 0);
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_full_segment_is_replaced_without_a_free_inode() {
+    let disk = Arc::new(PowerLoss::new());
+    let bench =
+        Bench::on(disk.clone(), &[("internal.segment.bytes", "20000"), ("file.delete.delay.ms", "60000")]);
+    let log = Log::open_unreplicated(&bench.dir, bench.options()).unwrap();
+    append(&log, 0).unwrap();
+    log.flush(false).unwrap();
+
+    disk.set_inode_limit(Some(disk.used_inodes()));
+    for end in [4, 8, 12] {
+        while append(&log, 0).is_ok() {}
+        log.flush(false).unwrap();
+        log.delete_records_before(Some(Offset::new(end))).unwrap();
+
+        // The append rolls. Its index needs an inode, which only the deletion of the old segment frees.
+        append(&log, 0).unwrap_err();
+        assert_eq!(log.delete_old_segments().unwrap().deleted, 1);
+        append(&log, 0).unwrap();
+        assert_records(&log, end..end + 1);
+    }
+}
+
+#[test]
+fn a_partition_that_lacks_space_keeps_no_other_closed() {
+    for lost_file in [None, Some("partition.metadata")] {
+        let disk = SimulatedXfs(Simulated::new("std", 0));
+        let first = Opened::new(&disk, Opener::UnreplicatedDir);
+        append(&first.log, 0).unwrap();
+        first.log.flush(false).unwrap();
+        first.dir.as_ref().unwrap().create_topic("unused", 1, []).unwrap();
+        first.end(End::Kill);
+        if let Some(name) = lost_file {
+            disk.backend().names().remove(&disk.root().join("unused-0").join(name)).unwrap();
+        }
+        disk.fill();
+
+        let second = Opened::new(&disk, Opener::UnreplicatedDir);
+        let (dir, unused) = (second.dir.as_ref().unwrap(), TopicPartition::new("unused", 0));
+        assert_records(&second.log, 0..1);
+        assert_eq!(dir.warnings().iter().filter(|warning| warning.starts_with("unused-0")).count(), 1);
+        dir.get(&unused).unwrap_err();
+
+        disk.release();
+        let log = dir.get(&unused).unwrap().unwrap();
+        append(&log, 0).unwrap();
+        assert_records(&log, 0..1);
+        assert!(dir.shutdown().unwrap().clean);
+    }
+}
+
+#[test]
+fn a_partition_that_opens_late_commits_its_records() {
+    let disk = Simulated::new("std", 0);
+    let first = Opened::new(&disk, Opener::UnreplicatedDir);
+    let dir = first.dir.as_ref().unwrap();
+    dir.create_topic("late", 1, []).unwrap();
+    let late = TopicPartition::new("late", 0);
+    let log = dir.get_or_create(&late, None).unwrap();
+    append(&log, 0).unwrap();
+    log.abandon();
+    drop(log);
+    first.end(End::Kill);
+
+    let faulty = Arc::new(Faulty::new(disk.backend()));
+    faulty.inject(Fault::on(Call::Open).under("/data/late-0").always().error(Fault::ENOSPC));
+    let bench = Bench::on(faulty.clone(), &CONFIG);
+    let dir = LogDir::open_unreplicated(disk.root(), options(&bench)).unwrap();
+    dir.get(&late).unwrap_err();
+
+    faulty.clear();
+    let log = dir.get(&late).unwrap().unwrap();
+    assert_eq!((log.durable_offset().get(), log.high_watermark().get()), (1, 1));
+}
+
+#[test]
+fn an_atomic_commit_gets_the_space_of_a_deleted_topic() {
+    let disk = Arc::new(PowerLoss::new());
+    let bench = Bench::on(disk.clone(), &[]);
+    let dir = LogDir::open_unreplicated("/data", options(&bench)).unwrap();
+    let [old, new] = ["old", "new"].map(|name| {
+        dir.create_topic(name, 1, []).unwrap();
+        dir.get_or_create(&TopicPartition::new(name, 0), None).unwrap()
+    });
+    (0..100).try_for_each(|_| append(&old, 0)).unwrap();
+    dir.delete_topic("old").unwrap();
+    disk.set_capacity(Some(disk.used_space()));
+
+    let mut writer = BatchWriter::new(new.clone(), Default::default());
+    writer.try_buffer(None, None, Some(&[7; 10_000]), &[]).unwrap();
+    dir.commit_atomically(&[], &mut [&mut writer]).unwrap();
+    assert_eq!(new.high_watermark().get(), 1);
+}
+
+#[test]
+fn a_replacement_reports_a_lack_of_inodes_as_a_full_disk() {
+    for free_inodes in 0..4 {
+        let disk = Arc::new(PowerLoss::new());
+        disk.set_inode_limit(Some(disk.used_inodes() + free_inodes));
+
+        let finished = Replacement::create(disk, Path::new("/"), Offset::ZERO, SegmentConfig::default(), 0)
+            .and_then(|empty| empty.finish(None));
+        match finished {
+            Ok(_) => assert_eq!(free_inodes, 3),
+            Err(kseg_segment::Error::Io(error)) => assert_eq!(error.verdict(), Verdict::NoSpace, "{error}"),
+            Err(error) => panic!("{error}"),
+        }
+    }
+}
+
+#[test]
+fn every_writer_gets_the_inodes_of_another_logs_deleted_files() {
+    // Other tests have waiting files on the same disk.
+    if passed_in_own_process() {
+        return;
+    }
+    let data = tempfile::tempdir().unwrap();
+    let faulty = Arc::new(Faulty::new(crate::real_files::backend()));
+    faulty.report_space(Some(1 << 30));
+    let open =
+        |name| Log::open_unreplicated(data.path().join(name), OpenOptions::new(faulty.clone())).unwrap();
+    let (idle, lone) = (open("idle-0"), open("lone-0"));
+    let mut rolling =
+        RollingLog::open(faulty.clone(), &data.path().join("wal"), SegmentConfig::default(), 1).unwrap();
+    rolling.append(batch(1, 1000, 100)).unwrap();
+    append(&lone, 0).unwrap();
+
+    let waiting = || {
+        let paths = fs::read_dir(idle.dir()).unwrap().map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.to_string_lossy().ends_with(".log.deleted")).count()
+    };
+    let check = |call: Call, path: &str, work: &mut dyn FnMut()| {
+        append(&idle, 0).unwrap();
+        idle.roll(None).unwrap();
+        idle.flush(false).unwrap();
+        idle.delete_records_before(None).unwrap();
+        idle.delete_old_segments().unwrap();
+        assert_eq!(waiting(), 1, "{path}");
+
+        faulty.inject(Fault::on(call).under(data.path().join(path)).error(Fault::ENOSPC));
+        work();
+        assert_eq!(waiting(), 0, "{path}");
+    };
+
+    check(Call::Open, "lone-0/00000000000000000001.log", &mut || _ = lone.roll(None).unwrap());
+    check(Call::Open, "wal/00000000000000000001.log", &mut || {
+        _ = rolling.append(batch(1, 1000, 100)).unwrap()
+    });
+    check(Call::CreateDir, "new-0", &mut || open("new-0").close().unwrap());
+    check(Call::CreateDir, "dir", &mut || {
+        let dir =
+            LogDir::open_unreplicated(data.path().join("dir"), LogDirOptions::new(faulty.clone())).unwrap();
+        assert!(dir.shutdown().unwrap().clean);
+    });
+}
+
+#[test]
 fn a_log_that_fills_its_disk_at_any_step_frees_it() {
     let sizes = (0..40).map(|step| 100_000 + 512 * step);
     let points = sizes.flat_map(|size| cases().into_iter().step_by(5).map(move |case| (size, case)));
@@ -423,10 +656,9 @@ fn a_full_file_system_is_never_final() {
 fn a_log_opens_and_deletes_without_a_free_inode() {
     let Some(mut disk) = Mounted::new() else { return };
     disk.takes_inodes = true;
-    for case @ (opener, end, deletion) in cases() {
-        // As in Kafka, the shutdown of a plain directory removes its lock file.
-        let has_lock_file = opener != Opener::Dir || end == End::Kill;
-        if deletion == Deletion::DurableHalf && matches!(end, End::EarlyClose | End::Kill) && has_lock_file {
+    for case @ (_, end, deletion) in cases() {
+        let is_durable = matches!(deletion, Deletion::DurableHalf | Deletion::OnlySegment);
+        if is_durable && matches!(end, End::EarlyClose | End::Kill) {
             println!("{case:?}");
             check_way_out(&mut disk, case);
             disk.clear();
@@ -598,8 +830,24 @@ fn a_rolling_log_frees_a_full_disk() {
             for segment_bytes in [40_000, 1 << 30] {
                 println!("{spec} {end:?} {segment_bytes}");
                 check_rolling_log(&mut Simulated::new(spec, seed), end, segment_bytes);
+                check_rolling_log(&mut SimulatedXfs(Simulated::new(spec, seed)), end, segment_bytes);
             }
         }
+    }
+}
+
+#[test]
+fn a_rolling_log_replaces_a_full_segment_without_a_free_inode() {
+    let disk = Arc::new(PowerLoss::new());
+    let mut log =
+        RollingLog::open(disk.clone(), Path::new("/wal"), SegmentConfig::default(), 20_000).unwrap();
+    log.append(batch(1, 1000, 5000)).unwrap();
+
+    disk.set_inode_limit(Some(disk.used_inodes()));
+    for end in [4, 8, 12].map(Offset::new) {
+        while log.append(batch(1, 1000, 5000)).is_ok() {}
+        assert_eq!(log.delete_before(end).unwrap(), end);
+        assert_eq!(log.append(batch(1, 1000, 5000)).unwrap(), end);
     }
 }
 

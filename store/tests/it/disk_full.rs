@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures::executor::block_on;
-use kseg_io_backends::{Backend, Cache, Call, Fault, Faulty, Moment, Watched};
+use kseg_io_backends::{Backend, Cache, Call, Fault, Faulty, Loss, Moment, PowerLoss, Watched};
 use kseg_store::{ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use crate::own_process::passed_in_own_process;
@@ -499,6 +499,60 @@ fn records_that_wait_in_the_journal_are_read_and_deleted_on_a_full_disk() {
         store.close().unwrap();
         assert!(!disk.path("store/kseg-journal.0").exists());
     }
+}
+
+#[test]
+fn an_unfinished_topic_keeps_no_other_closed() {
+    let disk = Arc::new(PowerLoss::new());
+    let cutting = Arc::clone(&disk);
+    let faulty = Faulty::with_rule(disk.clone(), move |call, path, _| {
+        if call == Call::CreateDir && path.ends_with("new-2") {
+            cutting.cut_at(0);
+        }
+        None
+    });
+    let store = Store::builder().custom_backend(Arc::new(faulty)).open("/data").unwrap();
+    put(&store.topic("orders").unwrap().partition(0).unwrap(), 100).unwrap();
+    store.topic_with("new", TopicConfig::new().partitions(60)).unwrap_err();
+
+    let disk = Arc::new(disk.after(Loss::Nothing));
+    disk.set_inode_limit(Some(disk.used_inodes()));
+    let store = Store::builder().custom_backend(disk.clone()).open("/data").unwrap();
+    let orders = store.topic("orders").unwrap().partition(0).unwrap();
+    assert_eq!(orders.read_all().unwrap().count(), 1);
+    orders.save_position("reader", 1).unwrap();
+    orders.delete_before(1).unwrap();
+    assert_eq!(store.topic("new").unwrap_err().kind(), ErrorKind::DiskFull);
+
+    disk.set_inode_limit(None);
+    assert_eq!(put(&store.topic("new").unwrap().partition(59).unwrap(), 100).unwrap(), 0);
+}
+
+#[test]
+fn a_store_gets_the_space_of_a_logs_deleted_files() {
+    // Other tests have waiting files on the same disk.
+    if passed_in_own_process() {
+        return;
+    }
+    let data = tempfile::tempdir().unwrap();
+    let faulty = Arc::new(Faulty::new(real_backend()));
+    faulty.report_space(Some(1 << 30));
+    let store = Store::builder().custom_backend(faulty.clone()).open(data.path().join("store")).unwrap();
+    let orders = store.topic("orders").unwrap().partition(0).unwrap();
+
+    let options = kseg_log::OpenOptions::new(faulty.clone());
+    let log = kseg_log::Log::open_unreplicated(data.path().join("idle-0"), options).unwrap();
+    log.append_record(None, Some(b"value")).unwrap();
+    log.roll(None).unwrap();
+    log.sync().unwrap();
+    log.delete_records_before(None).unwrap();
+    log.delete_old_segments().unwrap();
+    let waiting = log.dir().join("00000000000000000000.log.deleted");
+    assert!(waiting.exists());
+
+    faulty.inject(Fault::on(Call::Write).role("log").error(Fault::ENOSPC));
+    assert_eq!(put(&orders, 100_000).unwrap(), 0);
+    assert_eq!((faulty.fired(), waiting.exists()), (1, false));
 }
 
 #[test]
