@@ -55,13 +55,11 @@ impl DirAnchor {
         lock: impl FnOnce(&dyn Namespace) -> Result<Box<dyn Held>, IoError>,
     ) -> Result<(DirAnchor, Box<dyn Held>), IoError> {
         let names = backend.names();
-        let trace = || Scope::Trace(None).run(|| names.stat(dir));
-        let (mut stat, mut scope) = trace();
-        if matches!(stat, Ok(None)) {
-            DirAnchor::create(names, dir, || names.create_dir_all(dir))?;
-            (stat, scope) = trace();
-        }
-
+        let create = || DirAnchor::create(names, dir, || names.create_dir_all(dir));
+        let (stat, scope) = Scope::Trace(None).run(|| match names.stat(dir)? {
+            None => create().and_then(|()| names.stat(dir)),
+            found => Ok(found),
+        });
         let modified = stat?.map(|stat| stat.modified);
         let anchor = match scope {
             Scope::Trace(Some(root)) if root.is_dir() => Some(Anchor::open(&root, true)),

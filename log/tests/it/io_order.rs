@@ -264,9 +264,8 @@ fn directory_is_synced_when_its_entries_must_be_durable() {
     drop(log);
     assert!(dir.shutdown().expect("stopped").clean);
     let calls = since();
-    let end =
-        [&checkpoints[..], &["WriteFile /data/.kafka_cleanshutdown", "SyncDir /data", "Remove /data/.lock"]];
-    assert_eq!(calls[calls.len() - 6..], end.concat());
+    let end = [&checkpoints[..], &["WriteFile /data/.kafka_cleanshutdown", "SyncDir /data"]];
+    assert_eq!(calls[calls.len() - 5..], end.concat());
     drop(open());
     assert_eq!(since()[..2], ["Remove /data/.kafka_cleanshutdown", "SyncDir /data"]);
 }

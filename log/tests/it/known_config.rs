@@ -445,6 +445,8 @@ fn opening_and_closing_a_brokers_directory_changes_no_file() {
     write(&bench, &format!("/disk0/old-0.{}-delete/file", "a".repeat(32)), "data");
     write(&bench, "/disk0/padded-007/file", "data");
     bench.backend.names().remove(Path::new("/disk0/log-start-offset-checkpoint")).unwrap();
+    // A broker removes its lock file.
+    bench.backend.names().remove(Path::new("/disk0/.lock")).unwrap();
     let before = tree(&bench, Path::new(DATA));
     let dir = open(&bench);
     bench.scheduler.advance(120_000);

@@ -411,8 +411,8 @@ impl Reserve {
         }
 
         let spares = self.spares.lock();
-        let is_scarce = spares.is_loading && spares.present.len() <= ESSENTIAL;
-        !spares.serving && !(is_scarce && starts_partition(path))
+        let is_withheld = spares.is_loading && spares.present.len() <= ESSENTIAL && starts_partition(path);
+        !spares.serving && !is_withheld
     }
 
     /// Removes from the set the spare that best fits `bytes`, and returns its index.

@@ -241,7 +241,9 @@ fn an_interrupted_recovery_from_a_failed_sync_needs_no_remount() {
 
         let faulty = Arc::new(Faulty::new(disk.clone()));
         faulty.inject(Fault::on(Call::Write).under(FIRST_SEGMENT).always().error(Fault::ENOSPC));
-        builder(faulty).open(ROOT).unwrap_err();
+        let store = builder(faulty).open(ROOT).unwrap();
+        assert_eq!(store.topic("jobs").unwrap_err().kind(), ErrorKind::DiskFull);
+        drop(store);
         let markers = files(&*disk, ROOT, "kseg-evicting");
         assert_eq!(markers, [("/data/jobs-0/kseg-evicting.00000000000000000000.log.813".into(), 0)]);
 
@@ -330,11 +332,15 @@ fn a_failed_open_keeps_the_positions() {
     let disk = unsealed(&disk);
     disk.names().remove_dir_all("/data/new-0".as_ref()).unwrap();
 
-    let faulty = Arc::new(Faulty::new(disk.clone()));
-    faulty.inject(Fault::on(Call::CreateDir).always().error(Fault::ENOSPC));
-    builder(faulty).open(ROOT).unwrap_err();
+    // A full disk fails only the topic.
+    for (error, opens) in [(Fault::EMFILE, false), (Fault::ENOSPC, true)] {
+        let disk = Arc::new(disk.after(Loss::Nothing));
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        faulty.inject(Fault::on(Call::CreateDir).always().error(error));
+        assert_eq!(builder(faulty).open(ROOT).is_ok(), opens);
 
-    assert_eq!(first(&open(&disk), "jobs").position("reader").unwrap(), Some(7));
+        assert_eq!(first(&open(&disk), "jobs").position("reader").unwrap(), Some(7));
+    }
 }
 
 #[test]
