@@ -101,6 +101,17 @@ impl Disk {
         }
     }
 
+    pub(super) fn used_inodes(&self) -> u64 {
+        self.inodes_of(0)
+    }
+
+    fn inodes_of(&self, id: Id) -> u64 {
+        match &self.nodes[id] {
+            Node::Dir(dir) => 1 + dir.now.values().map(|&id| self.inodes_of(id)).sum::<u64>(),
+            Node::File(_) => 1,
+        }
+    }
+
     pub(super) fn file_mut(&mut self, id: Id) -> &mut File {
         match &mut self.nodes[id] {
             Node::File(file) => file,
@@ -414,6 +425,8 @@ impl File {
             image.apply(&change, &mut Choice::All);
         }
         self.durable = image.finish();
+        // No store through a map reaches an empty file, so the file can be reused.
+        self.mapped &= self.len > 0 || !self.pending.is_empty();
         if self.mapped && self.unwritten.is_empty() {
             // A sync also saves stores through a map.
             let _ = self.handle.read_at(&mut self.durable, 0);

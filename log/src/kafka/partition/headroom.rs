@@ -155,8 +155,8 @@ impl Log {
         if is_compacted {
             self.roll_if_possible()?;
         }
-        self.inner.removals.run_all();
-        Ok(self.free_space().unwrap_or(u64::MAX).checked_sub(needed))
+        let free = self.inner.free_space_for(needed).unwrap_or(u64::MAX);
+        Ok(free.checked_sub(needed))
     }
 
     fn roll_if_possible(&self) -> Result<()> {
