@@ -16,6 +16,7 @@ pub mod archive {}
 #[doc = "[archive]: crate::guides::archive"]
 #[doc = "[cli#archive]: #file 'docs/cli.md in the repository'"]
 #[doc = "[compaction]: #file 'archive/src/writer/compaction.rs in the repository'"]
+#[doc = "[limits]: #file 'docs/limits.md in the repository'"]
 #[doc = "[on-disk-format#an-archive]: #file 'docs/on-disk-format.md in the repository'"]
 #[doc = "[recovery#missing-offsets]: #file 'docs/recovery.md in the repository'"]
 #[doc = "[writer]: #file 'archive/src/writer.rs in the repository'"]
