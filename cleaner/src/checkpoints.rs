@@ -7,14 +7,15 @@
 //!
 //! Source: Kafka `LogCleanerManager.updateCheckpoints`, `OffsetCheckpointFile`.
 
-use std::collections::BTreeMap;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{CheckpointError, Offset};
 use kseg_io_backends::{Backend, DirAnchor, Namespace, Stat};
-use kseg_log::store_api::with_cleaner_checkpoint;
+use kseg_log::store_api::{standalone_partition, with_cleaner_checkpoint};
 use kseg_log::{OffsetCheckpoint, TopicPartition};
 
 use crate::error::{Error, Result};
@@ -166,8 +167,9 @@ impl Checkpoints {
             let mut offsets = std::mem::take(&mut cached.offsets);
             offsets.extend(unwritten);
             // Another manager or `Cleaner::compact` may have written an entry, and readers need it to explain the log's gaps.
+            let folders = LazyCell::new(|| partitions_in(backend.names(), dir));
             let may_have_folder = |partition: &TopicPartition| {
-                !matches!(backend.names().stat(&dir.join(partition.to_string())), Ok(None))
+                folders.as_ref().map_or(true, |names| names.contains(&partition.to_string()))
             };
             offsets.retain(|partition, _| {
                 Some(partition) != remove && (known(partition) || may_have_folder(partition))
@@ -191,6 +193,16 @@ impl Checkpoints {
     pub(crate) fn damaged(&self) -> impl Iterator<Item = &CheckpointError> {
         self.dirs.values().filter_map(|cached| cached.file.damage())
     }
+}
+
+/// Returns the names of the partitions that the entries of `dir` can hold, as a partition's folder or as that of a lone log.
+fn partitions_in(names: &dyn Namespace, dir: &Path) -> Result<BTreeSet<String>> {
+    let mut partitions = BTreeSet::new();
+    for entry in names.list_names(&dir.join("."))? {
+        partitions.insert(standalone_partition(&entry.name).to_string());
+        partitions.insert(entry.name.to_string_lossy().into_owned());
+    }
+    Ok(partitions)
 }
 
 /// Converts a log error, mapping I/O errors to [`Error::Io`].

@@ -13,5 +13,6 @@ pub(crate) mod leader_epoch;
 pub(crate) mod manager;
 pub(crate) mod producer;
 pub(crate) mod record_reader;
+pub(crate) mod space_needs;
 pub(crate) mod standalone;
 pub(crate) mod topic_name;

@@ -45,6 +45,8 @@ fn space_of_dirs(candidates: &[Candidate]) -> BTreeMap<&Path, Space> {
 impl Manager {
     /// Returns the eligible logs, which wait for their rounds from now on.
     pub(super) fn rank(&self, failed: &mut Failures) -> Queue {
+        self.roll_for_space(failed);
+
         let mut shared = self.shared.lock();
         let monotonic_ms = self.monotonic.now_ms();
         shared.last_run_ms = monotonic_ms;
@@ -76,6 +78,27 @@ impl Manager {
         let is_running = |partition: &_| shared.states.get(partition) == Some(PartitionState::InProgress);
         self.waiting.begin_pass(&eligible, &others, is_running);
         queue
+    }
+
+    /// Seals the active segments in the directories whose appends await compaction.
+    fn roll_for_space(&self, failed: &mut Failures) {
+        // A loom model has no such directory, and the lock would add steps to it.
+        if cfg!(loom) {
+            return;
+        }
+
+        let shared = self.shared.lock();
+        let now_ms = self.monotonic.now_ms();
+        let logs = shared.logs.values().map(|managed| &managed.log);
+        let waiting = logs.filter(|log| log.awaits_compaction() && shared.is_candidate(log, now_ms));
+        let waiting = Vec::from_iter(waiting.cloned());
+        drop(shared);
+
+        for log in waiting {
+            if let Err(error) = log.roll_for_space() {
+                failed.push((log.partition().clone(), error.into()));
+            }
+        }
     }
 
     /// Marks the first log of `queue` that is still eligible as in progress.

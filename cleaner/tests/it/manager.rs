@@ -53,6 +53,10 @@ impl Pool {
     }
 
     fn log(&self, dir: &str, partition: i32, pairs: &[(&str, &str)]) -> Arc<Log> {
+        self.log_in(dir, &format!("t-{partition}"), pairs)
+    }
+
+    fn log_in(&self, dir: &str, folder: &str, pairs: &[(&str, &str)]) -> Arc<Log> {
         let mut all = vec![
             ("cleanup.policy", "compact"),
             ("segment.index.bytes", "2400"),
@@ -65,8 +69,7 @@ impl Pool {
             scheduler: self.scheduler.clone(),
             ..OpenOptions::new(self.backend.clone())
         };
-        let log =
-            Arc::new(Log::open_replica(PathBuf::from(format!("{dir}/t-{partition}")), options).unwrap());
+        let log = Arc::new(Log::open_replica(PathBuf::from(dir).join(folder), options).unwrap());
         self.manager.add(Path::new(dir), log.clone()).unwrap();
         log
     }
@@ -225,6 +228,18 @@ fn managers_of_one_folder_keep_the_entries_of_each_other() {
 
     assert_eq!((first.cleaned(), second.cleaned()), (Some(0), Some(1)));
     assert_eq!(first.text("/d0"), "0\n2\nt 0 4\nt 1 3\n");
+}
+
+#[test]
+fn managers_keep_the_entries_of_folders_with_plain_names() {
+    let mut first = Pool::new();
+    let mut second = Pool::on(first.backend.clone(), ManagerOptions::default());
+    fill(&first.log_in("/d0", "users", &[]), 4);
+    fill(&second.log_in("/d0", "orders", &[]), 3);
+
+    assert_eq!((first.cleaned(), second.cleaned()), (Some(0), Some(0)));
+    assert_eq!((first.cleaned(), second.cleaned()), (None, None));
+    assert_eq!(first.text("/d0").lines().nth(1), Some("2"));
 }
 
 #[test]

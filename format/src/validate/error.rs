@@ -166,6 +166,9 @@ impl fmt::Display for ValidationError {
                 f,
                 "checksum mismatch in record {batch_index} of a compressed legacy message: stored {stored:#010x}, computed {computed:#010x}"
             ),
+            ValidationError::Decode(DecodeError::OutOfMemory { .. }) => {
+                f.write_str("out of memory for checking the records")
+            }
             ValidationError::Decode(_) => f.write_str("failed to decode the records"),
             ValidationError::Encode(_) => f.write_str("failed to rebuild the batch"),
             ValidationError::RecordSize { size, limit } => {

@@ -48,6 +48,7 @@ use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::retention::RetentionReport;
 pub use crate::kafka::record_reader::{LogSource, RecordBuffer, StartedFill, split_reader, try_record_async};
+pub use crate::kafka::topic_name::standalone_partition;
 use crate::kafka::topic_name::{dir_name, parse_dir_name};
 pub use crate::order::collect_map;
 use crate::runtime::removals::Owner;

@@ -24,7 +24,7 @@ use self::rolls::RecentRolls;
 use self::settings::DirSettings;
 use crate::embedded::hooks;
 use crate::error::Result;
-use crate::kafka::partition::headroom::Headroom;
+use crate::kafka::space_needs::SpaceNeeds;
 use crate::runtime::removals::Removals;
 use crate::sync::{AtomicI64, Mutex};
 
@@ -50,7 +50,7 @@ pub(crate) struct DirShared {
     /// The deleted files of the directory and of all its logs.
     pub(crate) removals: Arc<Removals>,
     /// The disk space that the logs leave for compaction.
-    pub(crate) headroom: Arc<Headroom>,
+    pub(crate) space_needs: Arc<SpaceNeeds>,
     pub(crate) health: DirHealth,
     pub(crate) settings: DirSettings,
     /// Set once the directory is open.
@@ -82,7 +82,7 @@ impl DirShared {
         DirShared {
             anchor,
             removals,
-            headroom: Arc::default(),
+            space_needs: Arc::default(),
             health: DirHealth::new(dir, is_store),
             settings,
             checkpoints: Mutex::new(None),

@@ -609,10 +609,14 @@ impl Log {
             settings.replace(&*self.inner.backend, &self.inner.dir, &config)?;
         }
         let changes_flush_ms = config.flush_ms != self.inner.config().flush_ms;
+        let was_compacted = self.inner.config().cleanup_policy.compact;
         self.inner.set_config(config.without_unset());
         drop(settings);
+
         if !self.inner.config().cleanup_policy.compact {
             self.inner.headroom.release(&self.inner.partition);
+        } else if !was_compacted {
+            self.reserve_for_compaction();
         }
 
         if changes_flush_ms {

@@ -158,7 +158,7 @@ pub fn topic_names_collide(one: &str, other: &str) -> bool {
 /// Returns the partition of a standalone log whose folder `name` is not that of a partition.
 ///
 /// The topic is valid in Kafka's checkpoint files. Its checksum keeps `events` apart from `events-0` there.
-pub(crate) fn standalone_partition(name: &std::ffi::OsStr) -> TopicPartition {
+pub fn standalone_partition(name: &std::ffi::OsStr) -> TopicPartition {
     let bytes = name.as_encoded_bytes();
     let legible =
         bytes.iter().take(200).map(|&byte| if byte.is_ascii_alphanumeric() { char::from(byte) } else { '-' });

@@ -525,7 +525,7 @@ fn maintain(log: &Log, archived: bool) -> Result<()> {
     let rolled = if needs_roll(log, archived)? || deletion::should_roll(log)? {
         log.roll(None).map(drop)
     } else {
-        Ok(())
+        log.roll_for_space()
     };
     delete_old_segments(log, archived)?;
     log.release_idle_segments()?;

@@ -209,7 +209,7 @@ fn writers_slow_down_while_compaction_is_late_and_the_health_says_why() {
         assert_eq!(store.stats().state, Health::Healthy);
         let times = [2048, 512, 128].map(|free_kib| {
             // Compaction needs the rest for a segment.
-            backend.report_space(Some((1310 + free_kib) << 10));
+            backend.report_space(Some((1438 + free_kib) << 10));
             env::sleep(2 * INTERVAL);
             time_of(&table)
         });
@@ -288,6 +288,76 @@ fn all_writers_leave_the_space_that_compaction_needs() {
         assert!(store.take_background_errors().is_empty());
         (0..16).for_each(|_| _ = append(&filler).unwrap());
     }
+}
+
+/// Appends records with new keys until the disk refuses even a small one.
+fn fill_with_keys(partition: &Partition) {
+    for size in [64 << 10, 1 << 10, 10] {
+        let append = || {
+            let key = partition.end_offset().to_string();
+            partition.append(Record::new(vec![7; size]).key(key)).and_then(Ack::wait)
+        };
+        let refusal = std::iter::repeat_with(append).find_map(Result::err).unwrap();
+        assert_eq!(refusal.kind(), ErrorKind::DiskFull);
+    }
+}
+
+#[test]
+fn tombstones_free_a_disk_that_is_full_of_live_keys() {
+    let disk = Arc::new(PowerLoss::new());
+    let store = open(disk.clone());
+    let table = first(&store, "table", TopicConfig::new().compacted(true));
+    disk.set_capacity(Some(disk.used_space() + 16 * MIB));
+    fill_with_keys(&table);
+
+    for key in 0..32 {
+        table.append(Record::tombstone(key.to_string())).unwrap().wait().unwrap();
+    }
+    store.run_maintenance().unwrap();
+    put(&table, 16, u64::MAX);
+}
+
+#[test]
+fn a_refused_append_frees_the_active_segments_of_other_topics() {
+    let disk = Arc::new(PowerLoss::new());
+    let store = open(disk.clone());
+    let compacted = || TopicConfig::new().compacted(true);
+    let idle = Vec::from_iter((0..8).map(|number| first(&store, &format!("idle-{number}"), compacted())));
+    idle.iter().for_each(|table| put(table, 9, 1));
+    let table = first(&store, "table", compacted());
+    disk.set_capacity(Some(disk.used_space() + 8 * MIB));
+    fill_with_keys(&table);
+
+    store.run_maintenance().unwrap();
+    assert!(idle.iter().all(|table| offsets(table) == [8]));
+    put(&table, 16, u64::MAX);
+}
+
+#[test]
+fn writers_leave_the_space_for_compaction_after_a_restart() {
+    let disk = Arc::new(PowerLoss::new());
+    let store = open(disk.clone());
+    put(&first(&store, "table", TopicConfig::new().compacted(true)), 15, 4);
+    store.close().unwrap();
+
+    disk.set_capacity(Some(disk.used_space() + 16 * MIB));
+    let store = open(disk.clone());
+    let events = first(&store, "events", TopicConfig::new());
+    let append = || events.append(Record::new(vec![7; 64 << 10])).and_then(Ack::wait);
+    let refusal = std::iter::repeat_with(append).find_map(Result::err).unwrap();
+    assert!(refusal.to_string().contains("compaction needs the last"), "{refusal}");
+}
+
+#[test]
+fn a_segment_that_never_had_room_for_a_copy_stops_no_append() {
+    let disk = Arc::new(PowerLoss::new());
+    let store = open(disk.clone());
+    put(&first(&store, "table", TopicConfig::new()), 160, u64::MAX);
+    store.flush().unwrap();
+    disk.set_capacity(Some(disk.used_space() + 8 * MIB));
+
+    let table = first(&store, "table", TopicConfig::new().compacted(true));
+    put(&table, 32, u64::MAX);
 }
 
 #[test]

@@ -17,7 +17,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "log/src",
         "guides > old_paths > api, repair > verify > everyday, manager, model, store_api > dir, standalone > record_reader, commit, opening \
-         > read_only > journal > gap, partition, rolling > dir_shared, chunk > manifest \
+         > read_only > journal > gap, partition, rolling > dir_shared, chunk > manifest, space_needs \
          > producer, leader_epoch, config > topic_name, own_files, file_limits \
          > runtime > error > order, sync",
     ),

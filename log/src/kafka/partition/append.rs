@@ -27,6 +27,7 @@ use crate::error::{Error, Result};
 use crate::kafka::partition::append_cache::AppendCache;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::group_commit::FlushHandle;
+use crate::kafka::partition::headroom::are_tombstones;
 use crate::kafka::partition::producer_tracking::ProducerCheck;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::kafka::producer::{ProducerBatch, TransactionRequest, TransactionVersion};
@@ -286,7 +287,7 @@ impl Log {
         batches.truncate(seen.valid_bytes);
         // A marker lets compaction pass its transaction.
         if origin == Origin::Client {
-            self.claim_space(batches.len())?;
+            self.claim_space(batches.len(), || are_tombstones(&batches))?;
         }
 
         log.locked(|writer, deferred| {
@@ -323,7 +324,7 @@ impl Log {
     ) -> Result<Appended> {
         let log = &self.inner;
         hooks::write_tail(log)?;
-        self.claim_space(size)?;
+        self.claim_space(size, || are_tombstones(&bytes[..size]))?;
 
         log.locked(|writer, deferred| {
             if size as u64 > log.batch_size_max() {

@@ -19,6 +19,7 @@ use crate::kafka::config::LogConfig;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::append::{AppendInfo, Appended};
 use crate::kafka::partition::group_commit::FlushHandle;
+use crate::kafka::partition::headroom::are_tombstones;
 use crate::kafka::partition::planned_append::PlannedAppend;
 use crate::kafka::producer::TransactionRequest;
 use crate::runtime::blocking::run_blocking;
@@ -520,6 +521,11 @@ impl BatchWriter {
     /// Returns the size of the buffered batch before compression.
     pub(crate) fn buffered_size(&self) -> usize {
         self.builder.uncompressed_size()
+    }
+
+    /// Returns whether the buffered records are tombstones that may use the last space of a disk.
+    pub(crate) fn deletes_only(&mut self) -> bool {
+        self.builder.peek().is_ok_and(|batches| batches.is_none_or(are_tombstones))
     }
 
     /// Moves the buffered records to `out`, as the log would store them at `first`. Returns the offset after them.

@@ -23,11 +23,14 @@ static TURNS: ProcessLocal<Mutex<BTreeMap<PathBuf, Weak<Turn>>>> = ProcessLocal:
 
 /// Runs `change` while no other thread changes the cleaner checkpoint of `dir`.
 pub fn with_cleaner_checkpoint<T>(dir: &Path, change: impl FnOnce() -> T) -> T {
+    // Two logs can spell the same directory differently.
+    let dir = std::path::absolute(dir.join(".")).unwrap_or_else(|_| dir.to_owned());
+
     let turns = TURNS.get();
     let mut turns = turns.lock();
     turns.retain(|_, turn| turn.strong_count() > 0);
-    let turn = turns.get(dir).and_then(Weak::upgrade).unwrap_or_default();
-    turns.insert(dir.to_owned(), Arc::downgrade(&turn));
+    let turn = turns.get(&dir).and_then(Weak::upgrade).unwrap_or_default();
+    turns.insert(dir, Arc::downgrade(&turn));
     drop(turns);
 
     let _turn = turn.lock();

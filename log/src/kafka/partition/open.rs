@@ -322,6 +322,7 @@ impl Log {
         log.inner.active()?.suspend();
         log.inner.expire_producers_every(producer_expiration_check_ms);
         log.inner.restart_flush_timer();
+        log.reserve_for_compaction();
         Ok(log)
     }
 }
@@ -527,7 +528,7 @@ impl Inner {
             pressure: shared.as_ref().map_or_else(Arc::default, |shared| shared.pressure.clone()),
             mode: mode.role,
             decompressed_limit: options.decompressed_bytes_max.unwrap_or(usize::MAX).min(i32::MAX as usize),
-            headroom: super::headroom::Share::new(shared.as_ref().map(|shared| &shared.headroom)),
+            headroom: super::headroom::Share::new(shared.as_ref().map(|shared| &shared.space_needs)),
             has_reserve: mode.surveyor.is_some(),
             shared,
             keeps_evidence,

@@ -39,8 +39,9 @@ impl<B: Buffered> Commit<'_, B> {
     /// Fails if the batches would take the disk space that compaction needs.
     #[inline]
     pub(super) fn claim_space(&mut self, batches: Range<usize>) -> Result<()> {
-        let sizes = self.batches[batches].iter_mut().map(|batch| batch.writer().buffered_size());
-        self.log.claim_space(sizes.sum())
+        let batches = &mut self.batches[batches];
+        let size = batches.iter_mut().map(|batch| batch.writer().buffered_size()).sum();
+        self.log.claim_space(size, || batches.iter_mut().all(|batch| batch.writer().deletes_only()))
     }
 
     pub(super) fn has_records(&mut self, batches: Range<usize>) -> bool {
