@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use kseg_format::{LeaderEpoch, Offset, Origin, Uuid};
 use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Loss, PowerLoss, Verdict};
 use kseg_log::config::BrokerConfig;
+use kseg_log::store_api::ErrorClass;
 use kseg_log::{BatchWriter, Log, LogDir, LogDirOptions, OpenOptions, Result, TopicPartition};
 use kseg_segment::{Replacement, RollingLog, SegmentConfig};
 
@@ -505,6 +506,29 @@ fn an_atomic_commit_gets_the_space_of_a_deleted_topic() {
     writer.try_buffer(None, None, Some(&[7; 10_000]), &[]).unwrap();
     dir.commit_atomically(&[], &mut [&mut writer]).unwrap();
     assert_eq!(new.high_watermark().get(), 1);
+}
+
+#[test]
+fn an_atomic_commit_on_a_full_disk_keeps_the_directory_online() {
+    for free in (0..400_000).step_by(10_000) {
+        let disk = Arc::new(PowerLoss::new());
+        let bench = Bench::on(disk.clone(), &[]);
+        let dir = LogDir::open_unreplicated("/data", options(&bench)).unwrap();
+        dir.create_topic("t", 1, []).unwrap();
+        let log = dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap();
+        let commit = || {
+            let mut writer = BatchWriter::new(log.clone(), Default::default());
+            writer.try_buffer(None, None, Some(&[7; 30_000]), &[]).unwrap();
+            dir.commit_atomically(&[], &mut [&mut writer]).map(drop)
+        };
+        commit().unwrap();
+
+        disk.set_capacity(Some(disk.used_space() + free));
+        let refusal = std::iter::repeat_with(commit).find_map(Result::err).unwrap();
+        assert_eq!(ErrorClass::of(&refusal), ErrorClass::DiskFull, "{free}: {refusal}");
+        disk.set_capacity(None);
+        commit().unwrap();
+    }
 }
 
 #[test]

@@ -275,8 +275,10 @@ impl<B: Buffered> JournalWrite<'_, '_, B> {
 
         let room = match (self.delivery, kind) {
             (Delivery::Tail, _) => self.journal.make_room(size, self.owners.len()),
-            (Delivery::Segment, EntryKind::Atomic) if self.journal.free_space_for(size) < size as u64 => {
-                Room::None
+            (Delivery::Segment, EntryKind::Atomic) => {
+                // A write that fails after the entry is durable takes the directory offline.
+                let with_records = Chunk::all(&self.entry).filter(|chunk| chunk.kind != ChunkKind::Deletion);
+                if self.journal.can_deliver(size, with_records.count()) { Room::Enough } else { Room::None }
             }
             (Delivery::Segment, _) => Room::Enough,
         };

@@ -29,6 +29,8 @@ const DISK_BYTES_PER_TAIL: u64 = 16 << 10;
 /// Records wait in a tail only while the disk has this many times their size free, and [`DISK_BYTES_MIN`] in addition.
 const DISK_FACTOR: u64 = 4;
 const DISK_BYTES_MIN: u64 = 1 << 20;
+/// The most space that the journal takes beyond an entry, for the zeros ahead of it.
+const JOURNAL_GROWTH_BYTES: usize = 256 << 10;
 /// The time for which a check of the free disk space counts, while there is plenty. It can take a tenth of a sync.
 const SPACE_CHECK: Duration = Duration::from_millis(5);
 
@@ -196,6 +198,13 @@ impl SharedJournal {
     /// Returns whether the disk has space for a copy of the tails in each file of the journal.
     pub(super) fn can_copy_tails(&self) -> bool {
         self.free_space() >= 2 * self.tails.used() as u64 + DISK_BYTES_MIN
+    }
+
+    /// Returns whether the disk has space for an entry of `bytes`, and then for its batches in the segments of `logs` logs.
+    pub(crate) fn can_deliver(&self, bytes: usize, logs: usize) -> bool {
+        let in_segments = bytes + logs * DISK_BYTES_PER_TAIL as usize;
+        let needed = if logs == 0 { bytes } else { bytes + JOURNAL_GROWTH_BYTES + in_segments };
+        self.free_space_for(needed) >= needed as u64
     }
 
     /// Returns the room for `bytes` of batches in `logs` tails, after writing the present ones if that is necessary.
