@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use crate::error::{IoError, Verdict};
 use crate::op::{Done, Gather};
+use crate::sync::env::ProcessLocal;
 use crate::sync::{DiskId, Mutex, PerProcess, sleep};
 
 /// The most repetitions of one call. Another program may take the freed space each time.
@@ -21,7 +22,10 @@ const REPEATS_MAX: u32 = 4;
 /// XFS frees their blocks in the background. A write waits for that, but `statfs` does not. Source: Linux `xfs_fs_statfs`.
 const PAUSES_MS: [u64; 4] = [1, 4, 16, 64];
 
-static DISKS: PerProcess<Mutex<BTreeMap<DiskId, Arc<Owners>>>> = PerProcess::new(Mutex::default);
+type Disks = Mutex<BTreeMap<DiskId, Arc<Owners>>>;
+
+/// A simulation has its own, because only its own threads can wake a thread that waits for the lock.
+static DISKS: ProcessLocal<PerProcess<Disks>> = ProcessLocal::new(|| PerProcess::new(Mutex::default));
 
 /// An owner of files that can be removed when the disk is full. Not part of the stable API.
 pub trait FreeSpace: Debug + Send + Sync {
@@ -38,7 +42,7 @@ struct Owners(Mutex<Vec<Weak<dyn FreeSpace>>>);
 
 impl Owners {
     fn of(disk: DiskId) -> Arc<Owners> {
-        Arc::clone(DISKS.get().lock().entry(disk).or_default())
+        Arc::clone(DISKS.get().get().lock().entry(disk).or_default())
     }
 
     fn add(&self, owner: Weak<dyn FreeSpace>) {
@@ -175,5 +179,20 @@ impl Relief {
             done = write(data);
         }
         done
+    }
+}
+
+#[cfg(all(test, feature = "simulation", not(loom)))]
+mod tests {
+    use super::*;
+    use crate::sync::env::simulation;
+
+    #[test]
+    fn a_simulation_does_not_share_the_owners_of_real_threads() {
+        let real = Owners::of(DiskId::UNKNOWN);
+        let simulated = simulation::run(0, || Owners::of(DiskId::UNKNOWN));
+
+        assert!(!Arc::ptr_eq(&real, &simulated));
+        assert!(Arc::ptr_eq(&real, &Owners::of(DiskId::UNKNOWN)));
     }
 }

@@ -58,7 +58,7 @@ pub(super) fn check(package: &str, file: &Path, text: &str, found: &mut Vec<Stri
     }
 }
 
-/// Returns whether a line reads a real clock or random number, or waits with an item of `sync::real`.
+/// Returns whether a line uses a real clock, random number or process, or waits with an item of `sync::real`.
 fn uses_system(code: &str) -> bool {
     let names_any = |names: &[&str]| names.iter().any(|name| code.contains(name));
 
@@ -67,7 +67,7 @@ fn uses_system(code: &str) -> bool {
         code.contains("real::") && names_any(&["Mutex", "RwLock", "sleep", "yield_now", "thread", "mpsc"]);
     imports_instant
         || waits
-        || names_any(&["SystemTime::now", "EPOCH.elapsed", "clock_gettime", "RandomState"])
+        || names_any(&["SystemTime::now", "EPOCH.elapsed", "clock_gettime", "RandomState", ": PerProcess<"])
 }
 
 /// Returns whether a line uses a lock, atomic, channel or thread without going through `sync.rs`. `Arc` and
@@ -106,6 +106,7 @@ mod tests {
             "type Lock = parking_lot::Mutex<()>;",
             "use std::time::{Duration, Instant};",
             "let now = SystemTime::now();",
+            "static ALL: PerProcess<Mutex<()>> = PerProcess::new(Mutex::default);",
             "use crate::sync::real::{AtomicU64, Mutex};",
         ] {
             assert_eq!(findings("kseg-store", "store/src/sync.rs", line), 1, "{line}");
