@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_format::{Batches, Offset, Timestamp};
-use kseg_log::{Clock, SystemClock};
+use kseg_log::runtime::{Clock, SystemClock};
 use kseg_store::ArchiveHook;
-use kseg_store::archive_parts::{Attached, Chunk, Chunks, Key, OpenStore, Remote, Source, archive_error};
+use kseg_store::internal::{Attached, Chunk, Chunks, Key, OpenStore, Remote, Source, archive_error};
 
 use crate::bucket::Bucket;
 use crate::manifest::{ArchiveManifest, Partition, Stored, folder};

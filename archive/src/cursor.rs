@@ -8,9 +8,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kseg_format::{Batch, Offset, Timestamp, TopicPartition};
-use kseg_log::file_scan::batch_event;
-use kseg_log::{ReadEvent, ReadWarning};
-use kseg_store::archive_parts::Chunk;
+use kseg_log::internal::inspect::batch_event;
+use kseg_log::read::{ReadEvent, ReadWarning};
+use kseg_store::internal::Chunk;
 
 use crate::bucket::Bucket;
 use crate::manifest::{Cause, Listed, Partition, Stored, folder};

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use kseg_store::archive_parts::archive_error;
+use kseg_store::internal::archive_error;
 
 /// A result whose error type defaults to [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;

@@ -27,13 +27,17 @@ mod writer;
 
 pub use archive::{Archive, Progress};
 pub use contents::{ArchivedPartition, ArchivedTopic, Contents, RestorePoint};
-#[doc(hidden)]
-pub use cursor::Cursor;
 pub use error::{Error, Result};
 pub use push::{PushReport, Pusher};
 pub use report::Gap;
 pub use restore::{Restore, RestoreReport};
 pub use verify::VerifyReport;
+
+/// The items that only other kseg crates use. They can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::cursor::Cursor;
+}
 
 // The crates whose types appear in this crate's signatures.
 pub use {kseg_store, object_store};

@@ -17,9 +17,9 @@ mod stored;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kseg_format::Uuid;
-use kseg_log::own_files;
-use kseg_log::{CLUSTER_METADATA_TOPIC, check_topic_name};
-use kseg_store::archive_parts::{CONFIG_FILE, TopicEntry};
+use kseg_log::directory::{CLUSTER_METADATA_TOPIC, check_topic_name};
+use kseg_log::internal::own_files;
+use kseg_store::internal::{CONFIG_FILE, TopicEntry};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::history::{History, POINTS_MAX, Pin, Point};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_io_backends::StdBackend;
-use kseg_log::{ConfigResolver, ConfigSources};
-use kseg_store::archive_parts::{Directory, Source};
+use kseg_log::config::{ConfigResolver, ConfigSources};
+use kseg_store::internal::{Directory, Source};
 use kseg_store::{Backend, Store};
 
 use crate::writer::{Broker, Mode, Outcome, Writer};

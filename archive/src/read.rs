@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kseg_format::{Batches, DecodeError, Offset, Timestamp};
-use kseg_log::file_scan::DECOMPRESSED_MAX;
-use kseg_store::archive_parts::Chunk;
+use kseg_log::internal::inspect::DECOMPRESSED_MAX;
+use kseg_store::internal::Chunk;
 
 use crate::Result;
 use crate::blocks::{self, BATCH_BYTES_MAX, BLOCK_BYTES, Block, crc32c};

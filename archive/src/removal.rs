@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_log::{Clock, SystemClock};
+use kseg_log::runtime::{Clock, SystemClock};
 
 use crate::manifest::{ArchiveManifest, Stored, topic_of};
 use crate::sync::{Instant, sleep};

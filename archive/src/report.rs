@@ -5,7 +5,7 @@ use std::fmt;
 use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kseg_store::archive_parts::POSITIONS_TOPIC;
+use kseg_store::internal::POSITIONS_TOPIC;
 
 use crate::Error;
 use crate::manifest::{ArchiveManifest, UploadId, folder, topic_of};

@@ -15,8 +15,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use kseg_log::{DirContents, LogDir};
-use kseg_store::archive_parts::Import;
+use kseg_log::LogDir;
+use kseg_log::directory::DirContents;
+use kseg_store::internal::Import;
 
 use self::plan::Plan;
 use self::target::Target;

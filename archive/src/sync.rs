@@ -2,8 +2,8 @@
 
 pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use kseg_io_backends::env;
-pub(crate) use kseg_io_backends::env::{
+use kseg_io_backends::internal::env;
+pub(crate) use kseg_io_backends::internal::env::{
     Condvar, Instant, JoinHandle, Mutex, Thread, current, is_simulated, park_timeout, sleep, spawn,
 };
 

@@ -43,9 +43,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_format::Offset;
-use kseg_format::checkpoint_files::CLEANER_OFFSETS;
-use kseg_log::{Clock, SystemClock};
-use kseg_store::archive_parts::{Cut, DELETED_TOPIC_PREFIX, Failure, POSITIONS_TOPIC, Readers, Source};
+use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
+use kseg_log::runtime::{Clock, SystemClock};
+use kseg_store::internal::{Cut, DELETED_TOPIC_PREFIX, Failure, POSITIONS_TOPIC, Readers, Source};
 
 pub(crate) use self::broker::Broker;
 pub(crate) use self::commit::Head;

@@ -136,7 +136,7 @@ impl fmt::Display for Environment {
             write!(f, ", {:.0} % busy", 100.0 * usage)?;
         }
         writeln!(f, "\nkernel      {}", self.kernel)?;
-        let dir = kseg_io_backends::escape::escape(self.dir.as_os_str().as_encoded_bytes());
+        let dir = kseg_io_backends::internal::escape::escape(self.dir.as_os_str().as_encoded_bytes());
         writeln!(f, "directory   {dir} ({:.1} GiB free)", gib(self.mount.free))?;
         write!(f, "file system {}", self.mount.kind)?;
         if self.mount.has_journal == Some(false) {

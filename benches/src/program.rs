@@ -47,7 +47,7 @@ use std::sync::Arc;
 
 use clap::Parser;
 use kseg_io_backends::Backend;
-use kseg_io_backends::escape::escape;
+use kseg_io_backends::internal::escape::escape;
 
 use crate::program::args::Args;
 use crate::program::model::Run;

@@ -20,8 +20,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kseg_format::Offset;
-use kseg_io_backends::set_urgency;
-use kseg_log::store_api::StoreLog;
+use kseg_io_backends::internal::set_urgency;
+use kseg_log::internal::store::StoreLog;
 use kseg_log::{Log, TopicPartition};
 
 use crate::dirty::Rules;

@@ -1,6 +1,6 @@
 //! Slows the cleaner down while appends or flushes are slow.
 
-use kseg_log::Pressure;
+use kseg_log::diagnostics::Pressure;
 
 use crate::sync::Mutex;
 

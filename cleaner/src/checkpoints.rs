@@ -12,11 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::CLEANER_OFFSETS;
-use kseg_format::{CheckpointError, Offset};
+use kseg_format::Offset;
+use kseg_format::checkpoint::CheckpointError;
+use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_io_backends::{Backend, DirAnchor, Namespace, Stat};
-use kseg_log::store_api::{standalone_partition, with_cleaner_checkpoint};
-use kseg_log::{OffsetCheckpoint, TopicPartition};
+use kseg_log::TopicPartition;
+use kseg_log::directory::OffsetCheckpoint;
+use kseg_log::internal::store::{standalone_partition, with_cleaner_checkpoint};
 
 use crate::error::{Error, Result};
 

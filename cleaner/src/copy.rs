@@ -6,12 +6,9 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use bytes::BytesMut;
-use kseg_format::{
-    Batch, BatchFate, DecodeError, Expected, FilterError, FilterOptions, Found, Offset, Place, ProducerId,
-    Record, Retention, Timestamp,
-};
-use kseg_log::LastRecord;
-use kseg_log::cleanup::SealedSegment;
+use kseg_format::filter::{BatchFate, FilterError, FilterOptions, Retention};
+use kseg_format::{Batch, DecodeError, Expected, Found, Offset, Place, ProducerId, Record, Timestamp};
+use kseg_log::cleanup::{LastRecord, SealedSegment};
 
 use crate::error::{Error, Result};
 use crate::gapless::Gapless;

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use kseg_format::{DecodeError, FilterError, Offset};
+use kseg_format::filter::FilterError;
+use kseg_format::{DecodeError, Offset};
 use kseg_io_backends::{IoError, Verdict};
 use kseg_log::TopicPartition;
 

@@ -9,9 +9,8 @@
 //! | Any other | An empty batch follows it | 61 bytes |
 
 use bytes::BytesMut;
-use kseg_format::{
-    Batch, BatchOptions, Batches, EpochEntry, LeaderEpoch, Offset, RecordBatchBuilder, crc32c_append,
-};
+use kseg_format::checkpoint::EpochEntry;
+use kseg_format::{Batch, BatchOptions, Batches, LeaderEpoch, Offset, RecordBatchBuilder, crc32c_append};
 use kseg_log::Log;
 
 use crate::reader::LAST_OFFSET_DELTA;

@@ -11,7 +11,6 @@
 //! | See what a round did | [`Round`], [`diagnostics`] |
 //! | Compact many logs in the background | [`Manager`], with [`ManagerOptions`] and [`Threads`] |
 //! | Find out why a log is not compacted | [`Manager::status`] |
-//! | Choose logs and segments yourself | [`planning`] |
 //!
 //! A compacted log retains at least the latest record for each key. The *clean* section has already been
 //! compacted, and the *dirty* section follows it. The end of the log cannot be compacted yet: it holds the
@@ -63,18 +62,10 @@ mod tombstones;
 mod transactions;
 mod writer;
 
-#[doc(hidden)]
-pub use crate::space::Space;
-#[doc(hidden)]
-pub use backlog::{Backlog, Waiting};
 pub use error::{Error, Result};
-#[doc(hidden)]
-pub use manager::Host;
-#[cfg(loom)]
-pub use manager::loom_hooks::ModelThreads;
 pub use manager::{Manager, ManagerOptions, Threads};
 pub use options::{CleanerOptions, NullKey};
-pub use round::{Cleaner, Pace, Round, Unhindered};
+pub use round::{Cleaner, Dirty, Pace, Round, Unhindered};
 pub use throttle::Throttle;
 
 pub mod diagnostics {
@@ -86,28 +77,19 @@ pub mod diagnostics {
     pub use crate::status::{Next, Status, Uncleanable};
 }
 
-pub mod planning {
-    //! The decisions of a cleaner, for a program that schedules or runs its own rounds.
-    //!
-    //! [`Sections`] divides a log, [`select`] chooses the log to compact, [`group`] chooses the segments to merge, and an
-    //! [`OffsetMap`] holds the latest offset of each key.
-
+/// The items that only other kseg crates use. They can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::backlog::{Backlog, Waiting};
     pub use crate::dirty::{FirstDirty, LogFacts, Reset, Rules, Sections, SegmentFacts};
     pub use crate::grouping::{GroupFacts, GroupLimits, group};
+    pub use crate::manager::Host;
+    #[cfg(loom)]
+    pub use crate::manager::loom_hooks::ModelThreads;
     pub use crate::offset_map::{MapFull, OffsetMap, SLOT_BYTES};
-    pub use crate::round::Dirty;
     pub use crate::select::{Selection, select};
+    pub use crate::space::Space;
 }
-
-// The paths that earlier releases exported. Do not add to them.
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
-pub use crate::{
-    diagnostics::{Next, PartitionState, Pass, RoundReport, RoundStats, Status, Totals, Uncleanable},
-    planning::{
-        Dirty, FirstDirty, GroupFacts, GroupLimits, LogFacts, MapFull, OffsetMap, Reset, Rules, SLOT_BYTES,
-        Sections, SegmentFacts, Selection, group, select,
-    },
-};
 
 // The crates whose types appear in this crate's signatures.
 pub use {kseg_format, kseg_io_backends, kseg_log, kseg_segment};

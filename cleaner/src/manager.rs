@@ -18,9 +18,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_format::{CheckpointError, Offset, Timestamp};
+use kseg_format::checkpoint::CheckpointError;
+use kseg_format::{Offset, Timestamp};
 use kseg_io_backends::{Backend, Verdict};
-use kseg_log::{Clock, Log, TopicPartition};
+use kseg_log::runtime::Clock;
+use kseg_log::{Log, TopicPartition};
 
 use crate::backlog::Waiting;
 use crate::backpressure::Backpressure;
@@ -301,12 +303,6 @@ impl Manager {
     /// [`totals`](Self::totals) has the number of failures.
     pub fn last_failure(&self) -> Option<(TopicPartition, Uncleanable)> {
         self.shared.lock().last_failure.clone()
-    }
-
-    /// The former name of [`last_failure`](Self::last_failure).
-    #[deprecated(note = "renamed to `last_failure`")]
-    pub fn last_trouble(&self) -> Option<(TopicPartition, Uncleanable)> {
-        self.last_failure()
     }
 
     /// Returns the result of the most recent search for a log to clean, or `None` before the first search.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kseg_log::Clock;
+use kseg_log::runtime::Clock;
 
 use crate::sync::Mutex;
 
@@ -40,7 +40,7 @@ impl MonotonicClock {
 
 #[cfg(all(test, not(loom)))]
 mod tests {
-    use kseg_log::ManualClock;
+    use kseg_log::runtime::ManualClock;
 
     use super::*;
 

@@ -30,7 +30,7 @@ const EMPTY: Slot = [0; 3];
 /// A map from each record key to its latest offset, with a fixed memory budget.
 ///
 /// ```
-/// use kseg_cleaner::OffsetMap;
+/// use kseg_cleaner::internal::OffsetMap;
 /// use kseg_format::Offset;
 ///
 /// let mut map = OffsetMap::new(24 * 100);
@@ -38,7 +38,7 @@ const EMPTY: Slot = [0; 3];
 /// map.put(b"key", Offset::new(7))?;
 /// assert_eq!(map.get(b"key"), Some(Offset::new(7)));
 /// assert_eq!((map.len(), map.slots()), (1, 100));
-/// # Ok::<(), kseg_cleaner::MapFull>(())
+/// # Ok::<(), kseg_cleaner::internal::MapFull>(())
 /// ```
 pub struct OffsetMap {
     /// The currently allocated table.

@@ -3,11 +3,12 @@
 //! Copying from the page cache is a large part of a round's cost. The read-ahead thread overlaps it with
 //! filtering, and verifies checksums while the caller is busy. It uses a fixed number of buffers.
 
+use kseg_format::framing::{Framed, frame};
 use kseg_format::{
-    Batch, BatchChecksum, Batches, DecodeError, Expected, Found, Framed, HEADER_UP_TO_MAGIC, NewerFormat,
-    Offset, Place, frame,
+    Batch, BatchChecksum, Batches, DecodeError, Expected, Found, HEADER_UP_TO_MAGIC, NewerFormat, Offset,
+    Place,
 };
-use kseg_io_backends::{as_background, set_urgency, urgency};
+use kseg_io_backends::internal::{as_background, set_urgency, urgency};
 use kseg_log::cleanup::SealedSegment;
 use kseg_segment::FileRegion;
 

@@ -9,10 +9,11 @@
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use kseg_format::{BatchFilter, Offset, Timestamp};
-use kseg_io_backends::as_background;
+use kseg_format::filter::BatchFilter;
+use kseg_format::{Offset, Timestamp};
+use kseg_io_backends::internal::as_background;
 use kseg_log::cleanup::{Rewrite, SealedSegment};
-use kseg_log::store_api::{SEGMENTS_PER_FREE_SPACE, is_permission_denied};
+use kseg_log::internal::store::{SEGMENTS_PER_FREE_SPACE, is_permission_denied};
 use kseg_log::{Isolation, Log};
 
 use crate::backlog::{Backlog, Mark, Sample, Urgent};
@@ -136,7 +137,7 @@ impl Cleaner {
             map: OffsetMap::new(options.map_bytes),
             usable: options.usable_slots(),
             scratch: Vec::new(),
-            filter: BatchFilter::new(kseg_format::FilterOptions::default()),
+            filter: BatchFilter::new(kseg_format::filter::FilterOptions::default()),
             options,
         })
     }

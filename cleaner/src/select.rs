@@ -28,7 +28,7 @@ pub struct Selection {
 /// nor cleanable bytes are skipped.
 ///
 /// ```
-/// use kseg_cleaner::{LogFacts, Rules, Sections, SegmentFacts, select};
+/// use kseg_cleaner::internal::{LogFacts, Rules, Sections, SegmentFacts, select};
 /// use kseg_cleaner::kseg_format::{Offset, Timestamp};
 ///
 /// let segment = |base, size| SegmentFacts {

@@ -8,7 +8,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
 
-use kseg_format::{AbortedTransaction, Batch, ControlKey, ControlType, DecodeError, Offset, ProducerId};
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{Batch, ControlKey, ControlType, DecodeError, Offset, ProducerId};
 
 /// The decompression limit for control batches, which are normally tiny and uncompressed.
 const CONTROL_LIMIT: usize = 1 << 20;

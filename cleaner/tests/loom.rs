@@ -7,12 +7,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_cleaner::{
-    Cleaner, CleanerOptions, Manager, ManagerOptions, ModelThreads, PartitionState, Unhindered,
-};
+use kseg_cleaner::diagnostics::PartitionState;
+use kseg_cleaner::internal::ModelThreads;
+use kseg_cleaner::{Cleaner, CleanerOptions, Manager, ManagerOptions, Unhindered};
 use kseg_format::Offset;
 use kseg_io_backends::Backend;
-use kseg_log::{BatchWriter, Compaction, Isolation, Log, LogConfig, OpenOptions, TopicPartition, model};
+use kseg_log::cleanup::Compaction;
+use kseg_log::{BatchWriter, Isolation, Log, LogConfig, OpenOptions, TopicPartition, model};
 use loom::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use loom::thread;
 

@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use kseg_cleaner::{Cleaner, CleanerOptions, Manager, ManagerOptions};
 use kseg_format::{BatchOptions, Batches, LeaderEpoch, Offset, Origin, testing};
-use kseg_log::{Isolation, Log, LogConfig, OpenOptions, SystemClock};
+use kseg_log::runtime::SystemClock;
+use kseg_log::{Isolation, Log, LogConfig, OpenOptions};
 
 use crate::sample::size;
 

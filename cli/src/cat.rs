@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use kseg_format::{Offset, Timestamp};
-use kseg_log::{DirKind, ReadWarning};
+use kseg_log::directory::DirKind;
+use kseg_log::read::ReadWarning;
 
 use crate::archive::as_url;
 use crate::error::{Error, Result};

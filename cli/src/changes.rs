@@ -5,8 +5,10 @@
 use std::path::{Path, PathBuf};
 
 use kseg_format::Offset;
+use kseg_log::Log;
+use kseg_log::diagnostics::CutReason;
+use kseg_log::read::ReadWarning;
 use kseg_log::repair::{Plan, Step, StepKind};
-use kseg_log::{CutReason, Log, ReadWarning};
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use crate::data_dir::Access;

@@ -15,8 +15,10 @@ use std::sync::OnceLock;
 use clap::{Args, Subcommand};
 use kseg_cleaner::{Cleaner, CleanerOptions, Manager, ManagerOptions, NullKey};
 use kseg_io_backends::Backend;
-use kseg_io_backends::units::{UnitError, parse_size};
-use kseg_log::{ConfigSources, SystemClock, TopicPartition};
+use kseg_io_backends::internal::units::{UnitError, parse_size};
+use kseg_log::TopicPartition;
+use kseg_log::config::ConfigSources;
+use kseg_log::runtime::SystemClock;
 
 use crate::config::SourceArgs;
 use crate::data_dir::DataDir;

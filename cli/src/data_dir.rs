@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kseg_format::PartitionMetadata;
+use kseg_format::metadata_files::PartitionMetadata;
 use kseg_io_backends::{Backend, Overlay, StdBackend};
-use kseg_log::directory::DirContents;
-use kseg_log::store_api::StoreDir;
-use kseg_log::{
-    ConfigResolver, ConfigSources, DirKind, Log, LogConfig, LogDir, LogDirOptions, OpenOptions,
-    TopicPartition, file_scan, own_files, parse_dir_name, verify,
-};
+use kseg_log::config::{ConfigResolver, ConfigSources};
+use kseg_log::directory::{DirContents, DirKind, parse_dir_name};
+use kseg_log::internal::store::StoreDir;
+use kseg_log::internal::{inspect, own_files};
+use kseg_log::{Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition, verify};
 
 use crate::changes::{self, Change, Kind};
 use crate::config::KnownSources;
@@ -233,7 +232,7 @@ impl DataDir {
 
 /// Returns whether `folder` is a lone `Log`. A command opens it without its parent, whatever its name.
 pub(crate) fn is_lone_log(folder: &Path) -> bool {
-    folder.join(own_files::STATE).exists() && file_scan::is_lone_log(&StdBackend::new(), folder)
+    folder.join(own_files::STATE).exists() && inspect::is_lone_log(&StdBackend::new(), folder)
 }
 
 /// Works like [`DataDir::open_log`] for a lone log.
@@ -310,7 +309,7 @@ pub(crate) fn ended<T>(done: Result<T>, closed: Result<()>) -> Result<T> {
 }
 
 /// Warns about a malformed checkpoint file.
-pub(crate) fn warn_damaged(damage: &kseg_format::CheckpointError, access: Access) {
+pub(crate) fn warn_damaged(damage: &kseg_format::checkpoint::CheckpointError, access: Access) {
     let kept = match access {
         Access::ReadOnly => "",
         Access::Write | Access::Create => "; a .damaged copy is saved before it is rewritten",

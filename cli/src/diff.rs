@@ -9,8 +9,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use kseg_format::Offset;
-use kseg_format::checkpoint_files::CLEANER_OFFSETS;
-use kseg_log::DirKind;
+use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
+use kseg_log::directory::DirKind;
 
 use crate::error::{Error, Result};
 use crate::json::Line;

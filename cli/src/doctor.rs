@@ -24,10 +24,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kseg_format::MetaProperties;
-use kseg_io_backends::units::parse_size;
-use kseg_log::ConfigSources;
-use kseg_log::verify::NodeAssignment;
+use kseg_format::metadata_files::MetaProperties;
+use kseg_io_backends::internal::units::parse_size;
+use kseg_log::config::{ConfigSources, NodeAssignment};
 
 use crate::config::{ConfigOption, KnownSources, SourceArgs};
 use crate::error::{Error, Result};

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kseg_log::DirKind;
+use kseg_log::directory::DirKind;
 use kseg_segment::{FileKind, FileName, Suffix, parse_file_name};
 
 use crate::error::{Error, Result};

@@ -6,8 +6,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{ArgGroup, Args};
 use kseg_format::{Offset, Record, Timestamp};
-use kseg_log::ReadWarning;
-use kseg_log::file_scan::{self, LookupStep};
+use kseg_log::internal::inspect;
+use kseg_log::internal::inspect::LookupStep;
+use kseg_log::read::ReadWarning;
 
 use crate::error::{Error, Result};
 use crate::json::Line;
@@ -82,7 +83,7 @@ pub(crate) fn run(args: &FindArgs) -> Result<bool> {
             continue;
         }
         if offset.is_some() || args.time.is_some() {
-            let steps = file_scan::locate(&mut reader, offset.unwrap_or_default(), args.time);
+            let steps = inspect::locate(&mut reader, offset.unwrap_or_default(), args.time);
             let Some(steps) = scan.check(steps)? else { continue };
             for step in steps.iter().filter(|_| args.explain) {
                 scan.bar.suspend(|| ui::print(explain(args, step)))?;

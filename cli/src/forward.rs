@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use kseg_io_backends::units::parse_duration_in;
+use kseg_io_backends::internal::units::parse_duration_in;
 
 #[cfg(feature = "forward")]
 pub(crate) use self::command::run;

@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
-use kseg_log::DirKind;
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{TopicPartition, Uuid};
+use kseg_log::directory::DirKind;
 
 use crate::error::{Error, Result};
 use crate::read::{open_log, open_segment};

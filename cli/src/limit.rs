@@ -1,6 +1,6 @@
 //! Parses the size limits that make a command delete data.
 
-use kseg_io_backends::units::parse_size;
+use kseg_io_backends::internal::units::parse_size;
 
 /// Parses a size, and refuses a small number that has probably lost its unit. The limits 0 and 1 keep as little as possible.
 pub(crate) fn parse_limit(text: &str) -> Result<u64, String> {

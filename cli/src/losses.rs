@@ -7,9 +7,11 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use kseg_io_backends::StdBackend;
-use kseg_log::file_scan::has_own_checkpoint;
-use kseg_log::file_scan::image::DirSnapshot;
-use kseg_log::{ConfigSources, DirKind, ReadError, ReadEvent, ReadWarning, TopicPartition};
+use kseg_log::TopicPartition;
+use kseg_log::config::ConfigSources;
+use kseg_log::directory::DirKind;
+use kseg_log::internal::inspect::{DirSnapshot, has_own_checkpoint};
+use kseg_log::read::{ReadError, ReadEvent, ReadWarning};
 
 use crate::changes::{Change, Kind};
 use crate::config::newer_node;

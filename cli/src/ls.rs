@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use clap::{Args, ValueEnum};
-use kseg_format::checkpoint_files::LOG_STARTS;
+use kseg_format::checkpoint::checkpoint_files::LOG_STARTS;
 use kseg_io_backends::{Entry, Kind, StdBackend};
-use kseg_log::file_scan::{SegmentFile, SegmentSummary, Survey};
-use kseg_log::{DirKind, ReadError, ReadWarning};
+use kseg_log::directory::DirKind;
+use kseg_log::internal::inspect::{SegmentFile, SegmentSummary, Survey};
+use kseg_log::read::{ReadError, ReadWarning};
 
 use crate::error::{Error, Result};
 use crate::rows::{Cell, Rows};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kseg_format::MetaProperties;
+use kseg_format::metadata_files::MetaProperties;
 use kseg_io_backends::{Backend, IoError, StdBackend};
-use kseg_log::ConfigSources;
+use kseg_log::config::ConfigSources;
 
 use crate::config::ConfigOption;
 use crate::error::{Error, Result};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kseg_format::parse_properties;
+use kseg_format::metadata_files::parse_properties;
 
 use crate::error::{Error, Result};
 use crate::node::{is_same, read_small};

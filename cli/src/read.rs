@@ -6,9 +6,10 @@ use std::{fs, io};
 
 use kseg_format::Offset;
 use kseg_io_backends::{IoError, StdBackend};
-use kseg_log::{Log, LogReader, ReadError, ReadWarning};
+use kseg_log::read::{ReadError, ReadWarning};
+use kseg_log::{Log, LogReader};
 
-pub(crate) use kseg_log::file_scan::{BufferedFile, DECOMPRESSED_MAX, Scanner, Step};
+pub(crate) use kseg_log::internal::inspect::{BufferedFile, DECOMPRESSED_MAX, Scanner, Step};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use crate::error::{Error, Result};
@@ -36,17 +37,18 @@ pub(crate) fn inspect(dir: &Path) -> Result<LogReader, ReadError> {
 pub(crate) fn open_segment(path: &Path) -> Result<LogReader> {
     // This rejects a path that is not a regular file.
     open_file(path)?;
-    Ok(kseg_log::file_scan::open_copy(path, Arc::new(StdBackend::new()))?)
+    Ok(kseg_log::internal::inspect::open_copy(path, Arc::new(StdBackend::new()))?)
 }
 
 /// Returns the warning about the records before `local_start` that a store has left only in its archive.
 pub(crate) fn offloaded(dir: &Path, local_start: Offset) -> Option<ReadWarning> {
-    dir.is_dir().then(|| kseg_log::file_scan::offloaded_warning(&StdBackend::new(), dir, local_start))?
+    dir.is_dir()
+        .then(|| kseg_log::internal::inspect::offloaded_warning(&StdBackend::new(), dir, local_start))?
 }
 
 /// Returns whether a partition's older segments may be only in an archive.
 pub(crate) fn is_offloaded(dir: &Path) -> bool {
-    kseg_log::file_scan::image::Offloaded::is_marked(&StdBackend::new(), dir)
+    kseg_log::internal::inspect::Offloaded::is_marked(&StdBackend::new(), dir)
 }
 
 /// Warns about the records that a command which reads only segments leaves out. Fails if some need a repair first.
@@ -56,7 +58,7 @@ pub(crate) fn check_replayed(dir: &Path) -> Result<()> {
         return Err(error.into());
     }
     // The command itself reports a folder that cannot be read.
-    if let Ok(Some(offsets)) = kseg_log::file_scan::only_in_journal(&StdBackend::new(), dir) {
+    if let Ok(Some(offsets)) = kseg_log::internal::inspect::only_in_journal(&StdBackend::new(), dir) {
         let (first, last) = (offsets.start, offsets.end.get() - 1);
         let note = format!(
             "offsets {first} to {last} are only in the journal, and are left out; `kseg cat` reads them"

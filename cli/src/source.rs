@@ -8,9 +8,14 @@ use std::sync::Arc;
 
 use clap::Args;
 use indicatif::ProgressBar;
-use kseg_format::{Batch, Offset, Record, TopicPartition, parse_offsets};
-use kseg_io_backends::{Backend, FileLimit, StdBackend};
-use kseg_log::{DirKind, Log, LogReader, ReadError, ReadEvent, ReadWarning, file_scan};
+use kseg_format::checkpoint::parse_offsets;
+use kseg_format::{Batch, Offset, Record, TopicPartition};
+use kseg_io_backends::internal::FileLimit;
+use kseg_io_backends::{Backend, StdBackend};
+use kseg_log::directory::DirKind;
+use kseg_log::internal::inspect;
+use kseg_log::read::{ReadError, ReadEvent, ReadWarning};
+use kseg_log::{Log, LogReader};
 
 use crate::error::{Error, Result};
 use crate::read::{DECOMPRESSED_MAX, check_sealed_file};
@@ -91,7 +96,7 @@ impl SelectedLog {
 
     pub(crate) fn open(&self) -> Result<LogReader, ReadError> {
         let mut reader = match &self.file {
-            Some(file) => file_scan::open_segment(file, Arc::new(StdBackend::new()))?,
+            Some(file) => inspect::open_segment(file, Arc::new(StdBackend::new()))?,
             None => Log::open_read_only(self.path(), Arc::new(StdBackend::new()))?,
         };
         reader.defer_syncs();
@@ -211,7 +216,7 @@ impl Scan {
             opened => self.check(opened)?,
         };
         self.bar.set_message(ui::escape(&source.partition.name));
-        self.bar.set_length(reader.iter().flat_map(file_scan::segments).map(|segment| segment.size).sum());
+        self.bar.set_length(reader.iter().flat_map(inspect::segments).map(|segment| segment.size).sum());
         self.bar.reset();
         Ok(reader)
     }
@@ -255,7 +260,7 @@ impl Scan {
                 None => {
                     // Damage after a segment's last batch leaves the reader at the next base offset already.
                     let at = reader.position();
-                    let mut bases = file_scan::segments(reader).iter().map(|segment| segment.base);
+                    let mut bases = inspect::segments(reader).iter().map(|segment| segment.base);
                     let next = bases.find(|base| *base >= at && *base > resumed);
                     if next != Some(at) {
                         let until = next.map_or("the end".to_owned(), |next| (next.get() - 1).to_string());

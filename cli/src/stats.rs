@@ -8,7 +8,7 @@ use clap::Args;
 use kseg_format::internal_topics::InternalTopic;
 use kseg_format::{Codec, Offset, Timestamp, TopicPartition};
 use kseg_io_backends::StdBackend;
-use kseg_log::file_scan;
+use kseg_log::internal::inspect;
 
 use crate::compat::Json;
 use crate::error::Result;
@@ -218,9 +218,9 @@ pub(crate) fn run(args: &StatsArgs) -> Result<bool> {
     let mut holders = Vec::new();
     for source in &sources {
         let Some(mut reader) = scan.open(source)? else { continue };
-        for segment in file_scan::segments(&reader) {
+        for segment in inspect::segments(&reader) {
             stats.segments += 1;
-            stats.index_entries += file_scan::index_entries(&StdBackend::new(), segment);
+            stats.index_entries += inspect::index_entries(&StdBackend::new(), segment);
         }
 
         let topic = topics.entry(source.partition.topic()).or_default();

@@ -5,10 +5,9 @@ use std::{fs, io};
 
 use kseg_format::TopicPartition;
 use kseg_io_backends::StdBackend;
-use kseg_log::file_scan::has_own_checkpoint;
-use kseg_log::file_scan::image::{DirSnapshot, FolderState, is_unfinished_backup};
-use kseg_log::own_files::ROLLING_CHECKPOINT;
-use kseg_log::{DirKind, parse_dir_name};
+use kseg_log::directory::{DirKind, parse_dir_name};
+use kseg_log::internal::inspect::{DirSnapshot, FolderState, has_own_checkpoint, is_unfinished_backup};
+use kseg_log::internal::own_files::ROLLING_CHECKPOINT;
 use kseg_segment::parse_file_name;
 
 use crate::error::{Error, Result};

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kseg_log::DirKind;
+use kseg_log::directory::DirKind;
 
 use crate::error::{Error, Result};
 use crate::node_dirs;

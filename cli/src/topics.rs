@@ -8,10 +8,9 @@ use clap::builder::RangedI64ValueParser;
 use clap::{Args, Subcommand};
 use kseg_format::Uuid;
 use kseg_io_backends::StdBackend;
-use kseg_log::{
-    ConfigOrigin, ConfigResolver, ConfigSources, LogConfig, LogDir, LogDirOptions, ResolvedConfig, Topic,
-    TopicSurvey,
-};
+use kseg_log::config::{ConfigOrigin, ConfigResolver, ConfigSources, ResolvedConfig};
+use kseg_log::directory::{Topic, TopicSurvey};
+use kseg_log::{LogConfig, LogDir, LogDirOptions};
 use kseg_store::TopicConfig;
 
 use crate::config::{KnownSources, SourceArgs, key_values};

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use console::{Style, measure_text_width};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-pub(crate) use kseg_io_backends::escape::{escape, is_unprintable};
+pub(crate) use kseg_io_backends::internal::escape::{escape, is_unprintable};
 
 use crate::error::{Error, Result};
 

@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::path::Path;
 
 use kseg_io_backends::StdBackend;
-use kseg_log::ConfigSources;
+use kseg_log::config::ConfigSources;
 use kseg_log::verify::{Finding, Problem, Report, Severity, Verifier};
 
 use crate::config::newer_node;

@@ -4,9 +4,8 @@ use std::hint::black_box;
 
 use bytes::BytesMut;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use kseg_format::{
-    Batch, BatchOptions, Codec, LeaderRules, Offset, RecordBatchBuilder, Timestamp, assign_offsets,
-};
+use kseg_format::validate::{LeaderRules, assign_offsets};
+use kseg_format::{Batch, BatchOptions, Codec, Offset, RecordBatchBuilder, Timestamp};
 
 const RECORDS: usize = 100;
 

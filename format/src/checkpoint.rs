@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use crate::number::{LeaderEpoch, Offset};
+use crate::topic_partition::TopicPartition;
 
 /// The names of the checkpoint files.
 ///
@@ -36,34 +37,6 @@ pub mod checkpoint_files {
     pub const CLEANER_OFFSETS: &str = "cleaner-offset-checkpoint";
     /// The file in a partition directory that stores the start offset of each leader epoch.
     pub const LEADER_EPOCHS: &str = "leader-epoch-checkpoint";
-}
-
-/// A topic name and partition number, displayed as `topic-partition`.
-#[allow(clippy::exhaustive_structs, reason = "a topic and a number identify a partition")]
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TopicPartition {
-    /// The topic name. It is not validated.
-    pub topic: String,
-    /// The zero-based partition number.
-    pub partition: i32,
-}
-
-impl TopicPartition {
-    /// Creates a `TopicPartition` from a topic name and partition number.
-    pub fn new(topic: impl Into<String>, partition: i32) -> TopicPartition {
-        TopicPartition { topic: topic.into(), partition }
-    }
-
-    /// Returns `true` for Kafka's internal topics, such as `__consumer_offsets`.
-    pub fn is_internal(&self) -> bool {
-        matches!(self.topic.as_str(), "__consumer_offsets" | "__transaction_state" | "__share_group_state")
-    }
-}
-
-impl fmt::Display for TopicPartition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.topic, self.partition)
-    }
 }
 
 /// A leader epoch and the first offset that was written under it.
@@ -86,7 +59,8 @@ const VERSION: i32 = 0;
 /// entry wins. Negative offsets and partition numbers are accepted.
 ///
 /// ```
-/// use kseg_format::{Offset, TopicPartition, parse_offsets, print_offsets};
+/// use kseg_format::{Offset, TopicPartition};
+/// use kseg_format::checkpoint::{parse_offsets, print_offsets};
 ///
 /// let offsets = parse_offsets(b"0\n1\norders 0 4711\n")?;
 /// assert_eq!(offsets[&TopicPartition::new("orders", 0)], Offset::new(4711));
@@ -95,7 +69,7 @@ const VERSION: i32 = 0;
 ///
 /// let refused = parse_offsets(b"0\n1\norders 0\n").unwrap_err();
 /// assert_eq!(refused.line(), 3);
-/// # Ok::<(), kseg_format::CheckpointError>(())
+/// # Ok::<(), kseg_format::checkpoint::CheckpointError>(())
 /// ```
 ///
 /// # Errors
@@ -123,12 +97,13 @@ pub fn print_offsets<'a>(offsets: impl IntoIterator<Item = (&'a TopicPartition, 
 /// Parses a leader epoch checkpoint. Entries are returned in file order, which is not validated.
 ///
 /// ```
-/// use kseg_format::{EpochEntry, LeaderEpoch, Offset, parse_epochs, print_epochs};
+/// use kseg_format::{LeaderEpoch, Offset};
+/// use kseg_format::checkpoint::{EpochEntry, parse_epochs, print_epochs};
 ///
 /// let entries = parse_epochs(b"0\n2\n0 0\n3 5\n")?;
 /// assert_eq!(entries[1], EpochEntry { epoch: LeaderEpoch::new(3), start_offset: Offset::new(5) });
 /// assert_eq!(print_epochs(&entries), b"0\n2\n0 0\n3 5\n");
-/// # Ok::<(), kseg_format::CheckpointError>(())
+/// # Ok::<(), kseg_format::checkpoint::CheckpointError>(())
 /// ```
 ///
 /// # Errors

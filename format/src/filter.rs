@@ -130,7 +130,8 @@ impl Filtered {
 ///
 /// ```
 /// use bytes::BytesMut;
-/// use kseg_format::{Batch, BatchFate, BatchFilter, BatchOptions, Batches, FilterOptions, Record, RecordBatchBuilder, Retention};
+/// use kseg_format::{Batch, BatchOptions, Batches, Record, RecordBatchBuilder};
+/// use kseg_format::filter::{BatchFate, BatchFilter, FilterOptions, Retention};
 ///
 /// struct Keyed;
 ///

@@ -42,7 +42,8 @@ pub enum Framed {
 ///
 /// ```
 /// use bytes::BytesMut;
-/// use kseg_format::{BatchOptions, Framed, Magic, RecordBatchBuilder, frame};
+/// use kseg_format::{BatchOptions, Magic, RecordBatchBuilder};
+/// use kseg_format::framing::{Framed, frame};
 ///
 /// let mut builder = RecordBatchBuilder::new(BatchOptions::default());
 /// builder.append(None, None, Some(b"value"), &[])?;

@@ -33,8 +33,8 @@ use bytes::BytesMut;
 use crate::batch::builder::{BatchOptions, RecordBatchBuilder};
 use crate::control::{ControlType, finish_some};
 use crate::error::{DecodeError, EncodeError, Expected, Found, Place};
-use crate::metadata_files::Uuid;
 use crate::number::{LeaderEpoch, Offset, Timestamp};
+use crate::uuid::Uuid;
 pub use metadata::MetadataRecord;
 use wire::{Reader, Writer};
 

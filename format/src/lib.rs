@@ -13,11 +13,11 @@
 //! | Task | Items |
 //! |---|---|
 //! | Read batches | [`Batches`], [`Batch`], [`CheckedBatch`], [`BatchHeader`], [`Attributes`], [`DecodeError`], [`NewerFormat`] |
-//! | Read records | [`Records`], [`Record`], [`Headers`], [`OwnedRecord`], [`RecordStream`], [`RecordCursor`] |
+//! | Read records | [`Records`], [`Record`], [`Headers`], [`OwnedRecord`], [`RecordStream`] |
 //! | Write and compress | [`RecordBatchBuilder`], [`BatchOptions`], [`Codec`], [`Producer`], [`EncodeError`], [`legacy`] |
 //! | Copy or edit a batch | [`BatchOptions::from_header`], [`RecordBatchBuilder::append_record`], [`BatchMut`] |
 //! | Remove records | [`filter`] |
-//! | Find and check batches in a file | [`framing`], [`verified_len`], [`BatchChecksum`], [`header_positions`] |
+//! | Find and check batches in a file | [`framing`], [`BatchChecksum`] |
 //! | Validate an append | [`validate`] |
 //! | Use header values | [`Offset`], [`Timestamp`], [`LeaderEpoch`], [`ProducerId`], [`ProducerEpoch`], [`Sequence`], [`Magic`] |
 //! | Decode Kafka's own records | [`EndTransactionMarker`], [`ControlKey`], [`internal_topics`], [`kraft`] |
@@ -48,13 +48,14 @@ mod crc;
 mod error;
 pub mod filter;
 pub mod framing;
-pub mod header_positions;
+mod header_positions;
 pub mod internal_topics;
 pub mod kraft;
 pub mod legacy;
 pub mod metadata_files;
 mod newer;
 mod number;
+mod origin;
 pub mod producer_snapshot;
 mod record;
 mod records;
@@ -62,7 +63,9 @@ mod records;
 mod test_sample;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod topic_partition;
 pub mod transaction_index;
+mod uuid;
 pub mod validate;
 mod varint;
 
@@ -71,40 +74,29 @@ pub use batch::header::{BATCH_OVERHEAD, BatchHeader, HEADER_UP_TO_MAGIC, LOG_OVE
 pub use batch::mutate::BatchMut;
 pub use batch::{Attributes, Batch, CheckedBatch};
 pub use batches::Batches;
-#[doc(inline)]
-pub use checkpoint::TopicPartition;
 pub use codec::{Codec, Magic, TimestampType, UnknownCodecName};
 pub use control::{ControlKey, ControlType, EndTransactionMarker};
 pub use crc::BatchChecksum;
-pub use crc::{crc32c_append, verified_len};
+pub use crc::crc32c_append;
 pub use error::{DecodeError, EncodeError, Expected, Found, Place};
-#[doc(inline)]
-pub use metadata_files::Uuid;
 pub use newer::NewerFormat;
 pub use number::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, RelativeOffset, Sequence, Timestamp};
+pub use origin::Origin;
 pub use record::{Header, Headers, OwnedHeader, OwnedRecord, Record};
-pub use records::RecordCursor;
 pub use records::{RecordStream, Records};
+pub use topic_partition::TopicPartition;
+pub use uuid::Uuid;
 
-// The paths that earlier releases exported. Do not add to them.
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
-pub use crate::{
-    checkpoint::{
-        CheckpointError, EpochEntry, checkpoint_files, parse_epochs, parse_offsets, print_epochs,
-        print_offsets,
-    },
-    filter::{BatchFate, BatchFilter, FilterError, FilterOptions, Filtered, Retention},
-    framing::{Framed, first_batch_size, frame},
-    metadata_files::{
-        CleanShutdown, MetaProperties, PartitionMetadata, SmallFileError, UuidError, parse_properties,
-    },
-    producer_snapshot::{SnapshotBatch, SnapshotEntry, SnapshotError, decode_snapshot, encode_snapshot},
-    transaction_index::{AbortedError, AbortedTransaction},
-    validate::{
-        Assigned, BatchFault, LeaderRules, Levels, Origin, RecordFault, RecordFaultKind, Rejections,
-        ScanError, ScanRules, Scanned, ValidationError, assign_offsets, check_record_sizes, scan_append,
-    },
-};
+/// The items that only other kseg crates use. They can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::crc::verified_len;
+    pub use crate::records::RecordCursor;
+
+    pub mod header_positions {
+        pub use crate::header_positions::*;
+    }
+}
 
 // The crates whose types appear in this crate's signatures.
 pub use bytes;

@@ -7,14 +7,14 @@
 mod clean_shutdown;
 mod meta_properties;
 mod partition_metadata;
-mod uuid;
 
 use std::fmt;
 
 pub use clean_shutdown::CleanShutdown;
 pub use meta_properties::{MetaProperties, Property, parse_properties, parse_property_text};
 pub use partition_metadata::PartitionMetadata;
-pub use uuid::{Uuid, UuidError};
+
+pub use crate::uuid::UuidError;
 
 /// An error from parsing `partition.metadata` or `meta.properties`.
 #[derive(Clone, Debug, PartialEq, Eq)]

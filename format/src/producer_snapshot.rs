@@ -124,7 +124,7 @@ pub fn encode_snapshot(entries: impl IntoIterator<Item = SnapshotEntry>) -> Vec<
 /// let bytes = encode_snapshot([producer]);
 /// assert_eq!(decode_snapshot(&bytes)?, [producer]);
 /// assert!(decode_snapshot(&bytes[..bytes.len() - 1]).is_err());
-/// # Ok::<(), kseg_format::SnapshotError>(())
+/// # Ok::<(), kseg_format::producer_snapshot::SnapshotError>(())
 /// ```
 ///
 /// # Errors

@@ -25,7 +25,8 @@ const STABLE_AT: usize = LAST_AT + 8;
 /// An aborted transaction.
 ///
 /// ```
-/// use kseg_format::{AbortedTransaction, Offset, ProducerId};
+/// use kseg_format::{Offset, ProducerId};
+/// use kseg_format::transaction_index::AbortedTransaction;
 ///
 /// let entry = AbortedTransaction {
 ///     producer_id: ProducerId::new(1001),
@@ -41,7 +42,7 @@ const STABLE_AT: usize = LAST_AT + 8;
 /// let mut found = Vec::new();
 /// let complete = AbortedTransaction::collect(all, Offset::new(101), Offset::new(200), &mut found);
 /// assert_eq!((found.len(), complete), (1, false));
-/// # Ok::<(), kseg_format::AbortedError>(())
+/// # Ok::<(), kseg_format::transaction_index::AbortedError>(())
 /// ```
 #[allow(clippy::exhaustive_structs, reason = "an entry has these four fields")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

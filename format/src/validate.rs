@@ -25,7 +25,7 @@ use bytes::BytesMut;
 pub use error::{RecordFault, RecordFaultKind, ValidationError};
 pub use fault::{BatchFault, Rejections};
 pub use record_size::check_record_sizes;
-pub use rules::{Assigned, LeaderRules, Levels, Origin};
+pub use rules::{Assigned, LeaderRules, Levels};
 pub use scan::{ScanError, ScanRules, Scanned, scan_append};
 
 use crate::batch::Batch;

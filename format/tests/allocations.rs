@@ -7,10 +7,11 @@ use std::hint::black_box;
 
 use allocation_counter::measure;
 use bytes::BytesMut;
+use kseg_format::framing::frame;
 use kseg_format::legacy::{LegacyOptions, LegacyRecord, encode};
+use kseg_format::validate::{LeaderRules, assign_offsets};
 use kseg_format::{
-    Batch, BatchOptions, Batches, Codec, LeaderRules, Magic, Offset, OwnedRecord, RecordBatchBuilder,
-    Timestamp, assign_offsets, frame,
+    Batch, BatchOptions, Batches, Codec, Magic, Offset, OwnedRecord, RecordBatchBuilder, Timestamp,
 };
 
 use crate::sample::some;

@@ -26,8 +26,7 @@ mod progress_log;
 mod settings;
 mod shared;
 mod skipped;
-#[doc(hidden)]
-pub mod source;
+mod source;
 mod status;
 mod store;
 mod sync;
@@ -43,6 +42,12 @@ pub use forwarder::{Forwarder, Forwarding};
 pub use skipped::SKIPPED_TOPIC;
 pub use status::{GroupOffset, PartitionStatus, Problem, Status, TopicPlan};
 pub use token::Token;
+
+/// The items that only other kseg crates use. They can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::source::{Fault, Feed, Positions, Source, Topic};
+}
 
 // The crates whose types appear in this crate's signatures.
 pub use kseg_store;

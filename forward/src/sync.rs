@@ -10,8 +10,8 @@ pub(crate) use std::thread::Builder;
 #[cfg(feature = "client")]
 pub(crate) use std::thread::{JoinHandle, scope, sleep};
 
-use kseg_io_backends::env;
-pub(crate) use kseg_io_backends::env::{Condvar, Instant, Mutex, MutexGuard, ProcessLocal, now};
+use kseg_io_backends::internal::env;
+pub(crate) use kseg_io_backends::internal::env::{Condvar, Instant, Mutex, MutexGuard, ProcessLocal, now};
 
 /// Returns a generator with a new seed.
 pub(crate) fn rng() -> fastrand::Rng {

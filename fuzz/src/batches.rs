@@ -1,9 +1,10 @@
 //! Generated batches and the record cursor target.
 
 use bytes::BytesMut;
+use kseg_format::internal::RecordCursor;
 use kseg_format::legacy::{self, LegacyOptions, LegacyRecord};
 use kseg_format::{
-    BATCH_OVERHEAD, BatchOptions, Batches, Codec, Magic, Offset, RecordBatchBuilder, RecordCursor, Timestamp,
+    BATCH_OVERHEAD, BatchOptions, Batches, Codec, Magic, Offset, RecordBatchBuilder, Timestamp,
 };
 
 use crate::Seeds;

@@ -4,9 +4,10 @@ use std::path::Path;
 
 use bytes::BytesMut;
 use kseg_format::kraft::Message;
-use kseg_format::{BatchOptions, Batches, Offset, Timestamp, parse_properties};
+use kseg_format::metadata_files::parse_properties;
+use kseg_format::{BatchOptions, Batches, Offset, Timestamp};
 use kseg_io_backends::Backend;
-use kseg_log::{ConfigResolver, ConfigSources};
+use kseg_log::config::{ConfigResolver, ConfigSources};
 
 use crate::internal_topics::CONFIG_RECORDS;
 use crate::{Seeds, batches, repair};
@@ -22,9 +23,7 @@ const STATE_FILES: [&str; 5] = [
 /// Checks that properties survive escaping and parsing again, and reads them as a broker's configuration.
 pub(crate) fn properties(bytes: &[u8]) {
     let parsed = parse_properties(bytes);
-    let escape = |text: &str| {
-        text.encode_utf16().map(|unit| format!("\\u{unit:04x}")).collect::<String>()
-    };
+    let escape = |text: &str| text.encode_utf16().map(|unit| format!("\\u{unit:04x}")).collect::<String>();
     let printed: String =
         parsed.iter().map(|(key, value)| format!("{}={}\n", escape(key), escape(value))).collect();
     assert_eq!(parse_properties(printed.as_bytes()), parsed);

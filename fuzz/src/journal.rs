@@ -11,12 +11,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::BufMut;
-use kseg_format::{BatchOptions, Offset, PartitionMetadata, Timestamp, TopicPartition, Uuid};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{BatchOptions, Offset, Timestamp, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, IoError};
 use kseg_journal::{Event, Journal};
 use kseg_log::repair::Repair;
+use kseg_log::runtime::{ManualClock, ManualScheduler};
 use kseg_log::verify::Verifier;
-use kseg_log::{Log, LogConfig, LogDir, LogDirOptions, ManualClock, ManualScheduler};
+use kseg_log::{Log, LogConfig, LogDir, LogDirOptions};
 
 use crate::{Seeds, batches, files};
 
@@ -41,7 +43,7 @@ pub(crate) fn run(bytes: &[u8]) {
         mode => {
             let entries: Vec<_> = (0..FRAMES).map(chunk).collect();
             commit(&entries);
-            edit(&*backend, &root.join(kseg_journal::FILE_NAMES[0]), rest, mode == 3);
+            edit(&*backend, &root.join(kseg_journal::internal::FILE_NAMES[0]), rest, mode == 3);
             let mut left = entries.iter();
             let replayed = kseg_journal::replay(&*backend, root, |event| {
                 if let (Event::Entry(entry), 2) = (event, mode) {
@@ -71,7 +73,10 @@ pub(crate) fn run(bytes: &[u8]) {
 fn open(backend: &Arc<dyn Backend>) -> kseg_log::Result<LogDir> {
     let config = LogConfig::from_pairs([("segment.index.bytes", "1024")]).unwrap();
     let scheduler = ManualScheduler::new(Arc::new(ManualClock::new(1000)));
-    LogDir::open_replica(Path::new("/d"), LogDirOptions { config, scheduler, ..LogDirOptions::new(backend.clone()) })
+    LogDir::open_replica(
+        Path::new("/d"),
+        LogDirOptions { config, scheduler, ..LogDirOptions::new(backend.clone()) },
+    )
 }
 
 fn edit(backend: &dyn Backend, path: &Path, edits: &[u8], forge: bool) {

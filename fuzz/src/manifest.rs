@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use kseg_format::{BatchOptions, LeaderEpoch, TopicPartition};
 use kseg_io_backends::Backend;
-use kseg_log::store_api::StoreDir;
+use kseg_log::internal::store::StoreDir;
+use kseg_log::runtime::{ManualClock, ManualScheduler};
 use kseg_log::verify::Verifier;
-use kseg_log::{LogDir, LogDirOptions, ManualClock, ManualScheduler};
+use kseg_log::{LogDir, LogDirOptions};
 
 use crate::{Seeds, batches, files};
 
@@ -53,7 +54,11 @@ fn correct_checksums(file: &mut [u8]) {
 
 fn open(backend: &Arc<dyn Backend>) -> kseg_log::Result<LogDir> {
     let scheduler = ManualScheduler::new(Arc::new(ManualClock::new(1000)));
-    LogDir::open_store(Path::new(ROOT), LogDirOptions { scheduler, ..LogDirOptions::new(backend.clone()) }, false)
+    LogDir::open_store(
+        Path::new(ROOT),
+        LogDirOptions { scheduler, ..LogDirOptions::new(backend.clone()) },
+        false,
+    )
 }
 
 fn closed_store() -> Arc<dyn Backend> {

@@ -13,8 +13,9 @@ use kseg_format::{
 };
 use kseg_io_backends::Backend;
 use kseg_log::repair::{Repair, StepKind};
+use kseg_log::runtime::{ManualClock, ManualScheduler};
 use kseg_log::verify::{Problem, Verifier};
-use kseg_log::{Isolation, Log, LogConfig, ManualClock, ManualScheduler, OpenOptions};
+use kseg_log::{Isolation, Log, LogConfig, OpenOptions};
 
 use crate::{Seeds, batches, files};
 

@@ -38,8 +38,13 @@ mod time_index;
 pub use error::{Expected, Field, IndexError};
 pub use offset_index::{OffsetIndex, OffsetPosition};
 pub use region::{MemoryRegion, Region};
-pub use table::{entries_in, round_down};
 pub use time_index::{TimeIndex, TimestampOffset};
+
+/// The items that only other kseg crates use. They can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::table::{entries_in, round_down};
+}
 
 // The crates whose types appear in this crate's signatures.
 pub use kseg_format;

@@ -547,7 +547,8 @@ pub(crate) fn check_read(file: &(impl RawFile + ?Sized), at: u64, len: usize) ->
 /// The optional capabilities of a file. A custom backend starts from [`FileCaps::NONE`]:
 ///
 /// ```
-/// # use kseg_io_backends::{AppendPlan, FileCaps};
+/// # use kseg_io_backends::FileCaps;
+/// # use kseg_io_backends::custom::AppendPlan;
 /// let mut caps = FileCaps::NONE;
 /// caps.parallel_append = true;
 /// caps.plan.depth = 4;

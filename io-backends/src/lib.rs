@@ -53,17 +53,17 @@ mod backend;
 pub mod custom;
 mod engine;
 mod error;
-#[doc(hidden)]
-pub mod escape;
+mod escape;
 mod file_limit;
 mod file_name;
 mod group;
 #[cfg(any(doc, doctest))]
 pub mod guides;
+#[doc(hidden)]
+pub mod internal;
 mod op;
 mod os;
-#[doc(hidden)]
-pub mod persist;
+mod persist;
 #[cfg(all(test, not(loom)))]
 #[path = "../tests/support/skip.rs"]
 mod skip;
@@ -73,36 +73,8 @@ mod sync;
 #[cfg(feature = "testing")]
 mod testing;
 mod ticket;
-#[doc(hidden)]
-pub mod units;
+mod units;
 
-#[doc(hidden)]
-pub use crate::append::flush_mark::unflushed_from;
-#[doc(hidden)]
-pub use crate::backend::relief::{FreeSpace, Relief};
-#[cfg(all(loom, uring))]
-#[doc(hidden)]
-pub use crate::engine::uring::ring::mailbox::model::BareMailbox;
-#[doc(hidden)]
-pub use crate::file_limit::FileLimit;
-#[doc(hidden)]
-pub use crate::file_name::{FileIdentity, check_name};
-#[doc(hidden)]
-pub use crate::os::bare_ring::{BareReads, bare_ring};
-#[doc(hidden)]
-pub use crate::os::create::creating_together;
-#[cfg(loom)]
-#[doc(hidden)]
-pub use crate::os::writeback::model::CountedFile;
-#[doc(hidden)]
-pub use crate::slot_file::{SlotFile, Slots};
-pub use crate::sync::spawn_blocking;
-#[doc(hidden)]
-pub use crate::sync::{
-    DiskId, as_background, as_deferred, as_foreground, env, gives_way, set_urgency, urgency,
-};
-#[doc(hidden)]
-pub use crate::sync::{JobClass, PerProcess, Timers};
 pub use crate::{
     append::group_commit::SyncHandle,
     append::marks::Marks,
@@ -114,32 +86,20 @@ pub use crate::{
     engine::overlay::Overlay,
     engine::std_file::StdBackend,
     error::{IoError, Verdict},
-    group::{flush_all, group_size, wait_all},
+    group::{flush_all, wait_all},
     op::{Advice, Done, Gather, Op, Reserve, Through},
     os::activity::Activity,
-    os::limits::descriptor_limit,
     os::lock::Held,
     os::probe::Unavailable,
     spec::options::Options,
     spec::{BackendSpec, Cache, Engine, Opened, SpecError, open},
+    sync::spawn_blocking,
     ticket::Ticket,
 };
 
-// The paths that earlier releases exported. Do not add to them.
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
-pub use crate::{
-    align::Align,
-    append_plan::{AppendPlan, Space},
-    backend::FileCaps,
-    engine::slot_table::SlotTable,
-    os::aligned_buf::aligned_bytes,
-    os::mmap::{MapAccess, MappedRegion, MappedWords, page_size},
-    ticket::Completer,
-};
-
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
-#[expect(deprecated)]
-pub use crate::append::group_commit::Durability;
+// The user guides also show these five at the root.
+#[doc(no_inline)]
+pub use crate::custom::{Align, FileCaps, MapAccess, MappedRegion, MappedWords};
 
 #[cfg(uring)]
 pub use crate::engine::uring::UringBackend;

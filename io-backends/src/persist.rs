@@ -11,8 +11,9 @@ use std::ops::Range;
 use std::path::Path;
 
 pub use self::eviction_marker::finish_evictions;
+use crate::os::aligned_buf::aligned_bytes;
 use crate::sync::{Mutex, on_threads};
-use crate::{Advice, Backend, IoError, Op, RawFile, aligned_bytes, write_all};
+use crate::{Advice, Backend, IoError, Op, RawFile, write_all};
 
 /// The unit of eviction. Linux evicts only whole folios, which are at most this large with 4 KiB pages.
 const CHUNK: u64 = 2 << 20;

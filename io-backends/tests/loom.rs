@@ -24,9 +24,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use kseg_io_backends::custom::{SlotTable, Space};
 use kseg_io_backends::{
     Align, Appender, Backend, Done, FileCaps, IoError, MapAccess, MappedRegion, MemoryBackend, Op, OpenHow,
-    Overlay, RawFile, SlotTable, Space, Through, Ticket, appender, flush_all,
+    Overlay, RawFile, Through, Ticket, appender, flush_all,
 };
 use loom::future::block_on;
 use loom::thread;

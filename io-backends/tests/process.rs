@@ -14,7 +14,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::executor::block_on;
-use kseg_io_backends::{Advice, Backend, Call, Op, OpenHow, Timers, Watched, appender, flush_all, open};
+use kseg_io_backends::internal::Timers;
+use kseg_io_backends::{Advice, Backend, Call, Op, OpenHow, Watched, appender, flush_all, open};
 use rustix::process::{Pid, Resource, Rlimit, WaitOptions, geteuid, getrlimit, setrlimit, waitpid};
 
 /// Runs `work` with a new directory in a forked child, and checks that it neither fails nor hangs.

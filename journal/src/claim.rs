@@ -8,7 +8,8 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, IoError, SlotFile, Slots};
+use kseg_io_backends::internal::{SlotFile, Slots};
+use kseg_io_backends::{Backend, IoError};
 
 use crate::closed::ClosedJournal;
 use crate::error::is_shortage;

@@ -11,7 +11,7 @@ use crate::claim::CLAIM_NAME;
 use crate::file::{FILE_NAMES, JournalFile, exists};
 use crate::frame::BLOCK;
 use crate::mark::Mark;
-use crate::replay::{Event, Opened, replay};
+use crate::replay::Opened;
 
 /// Durably removes the journal in `dir`, if there is one. This discards its entries, so make their changes durable first.
 ///
@@ -88,20 +88,6 @@ impl<'a> ClosedJournal<'a> {
 
     pub(crate) fn file_count(&self) -> usize {
         self.files.len()
-    }
-
-    /// Returns the first damage that a replay would report.
-    pub(crate) fn find_damage(&self) -> Result<Option<IoError>, IoError> {
-        let mut first = None;
-        replay(self.backend, self.dir, |event| {
-            if let Event::Damage { path, position, .. } = event {
-                let cause = format!("damaged at position {position}; `replay` reads the remaining entries");
-                let error = IoError::new("replay", path, io::Error::new(ErrorKind::InvalidData, cause));
-                first.get_or_insert(error.with_verdict(Verdict::Damaged));
-            }
-            Ok::<_, IoError>(())
-        })?;
-        Ok(first)
     }
 
     /// Makes the entries that a replay finds durable. After a kill or a failed sync, some are only in the page cache.

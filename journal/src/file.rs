@@ -6,10 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_io_backends::{
-    Advice, Backend, FileIdentity, Held, IoError, Op, OpenHow, RawFile, Through, Verdict, aligned_bytes,
-    write_all,
-};
+use kseg_io_backends::custom::aligned_bytes;
+use kseg_io_backends::internal::FileIdentity;
+use kseg_io_backends::{Advice, Backend, Held, IoError, Op, OpenHow, RawFile, Through, Verdict, write_all};
 
 use crate::error::is_shortage;
 use crate::frame::{BLOCK, Extent, FileHeader};

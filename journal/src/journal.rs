@@ -15,7 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kseg_io_backends::{Backend, FileIdentity, Held, IoError};
+use kseg_io_backends::internal::FileIdentity;
+use kseg_io_backends::{Backend, Held, IoError};
 
 pub(crate) use self::zeros::ZEROS_MAX;
 use crate::error::Error;

@@ -8,9 +8,9 @@ use kseg_io_backends::{Backend, DirAnchor, Held, IoError, Verdict};
 
 use crate::claim::{Claim, Claimed};
 use crate::closed::ClosedJournal;
-use crate::file::JournalFile;
+use crate::file::{FILE_NAMES, JournalFile};
 use crate::sync::{Mutex, OnceLock};
-use crate::{Error, Event, FILE_NAMES, Journal, Mark, replay, replay_with_losses};
+use crate::{Error, Event, Journal, Mark, replay, replay_with_losses};
 
 /// The files that mark a data directory of `kseg-log`, whose own journal has the same file names.
 const LOG_DIR_FILES: [&str; 4] =

@@ -8,10 +8,9 @@
 //! |---|---|
 //! | Open, change and close your files | [`Journaled`], [`Target`], [`Error`] |
 //! | Commit and free entries yourself | [`Journal::create`], [`Journal::commit`], [`Journal::recycle`], [`Journal::checkpoint`] |
-//! | Run recovery yourself | [`replay()`], [`Event`], [`remove`], [`unsynced_ranges`], [`append_to_closed`] |
-//! | Detect and describe a loss | [`Mark`], [`replay_with_losses`], [`changed_bit`] |
+//! | Run recovery yourself | [`replay()`], [`Event`], [`remove`], [`exists`] |
+//! | Detect and describe a loss | [`Mark`], [`replay_with_losses`] |
 //! | Read from another process | [`Follower`], [`Location`] |
-//! | Find the files | [`exists`], [`FILE_NAMES`] |
 //!
 //! The README lists the steps for a [`Journal`], the limits of damage detection, and the file format.
 #![forbid(unsafe_code)]
@@ -30,16 +29,23 @@ mod mark;
 mod replay;
 mod sync;
 
-pub use append::{append_to_closed, append_to_replayed};
 pub use closed::remove;
 pub use error::Error;
-pub use file::{FILE_NAMES, exists};
+pub use file::exists;
 pub use follower::{Follower, Location};
-pub use invalid::changed_bit;
 pub use journal::Journal;
 pub use journaled::{Journaled, Target};
 pub use mark::Mark;
-pub use replay::{Event, replay, replay_with_losses, unsynced_ranges};
+pub use replay::{Event, replay, replay_with_losses};
+
+/// The items that only other kseg crates use. They can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::append::append_to_replayed;
+    pub use crate::file::FILE_NAMES;
+    pub use crate::invalid::changed_bit;
+    pub use crate::replay::unsynced_ranges;
+}
 
 // The crates whose types appear in this crate's signatures.
 pub use kseg_io_backends;

@@ -1,6 +1,6 @@
 //! The public modules that group exports by task. They define no items.
 //!
-//! `config`, `runtime`, `verify` and `repair` are public under their own names.
+//! `runtime`, `verify` and `repair` are public under their own names.
 
 pub mod append {
     //! Options and results of appends.
@@ -25,7 +25,7 @@ pub mod read {
     //! | [`RecordReader::readable`](crate::RecordReader::readable) | A [`Readable`], which waits for new records |
     //! | [`LogReader::next_event`](crate::LogReader::next_event) | A [`ReadEvent`]: a batch or a [`ReadWarning`] |
 
-    pub use kseg_format::AbortedTransaction;
+    pub use kseg_format::transaction_index::AbortedTransaction;
     pub use kseg_segment::{FileRegion as Region, TimestampedOffset};
 
     pub use crate::inspect::read_only::{ReadError, ReadEvent, ReadWarning};
@@ -41,10 +41,25 @@ pub mod record {
     //! [`RecordBatchBuilder`] encodes a batch. [`Record`] borrows its data, and [`OwnedRecord`] owns it.
 
     pub use bytes::{Bytes, BytesMut};
+    pub use kseg_format::validate::ValidationError;
     pub use kseg_format::{
         Batch, BatchHeader, BatchOptions, Codec, DecodeError, EncodeError, Header, Headers, LeaderEpoch,
         OwnedHeader, OwnedRecord, Producer, ProducerEpoch, ProducerId, Record, RecordBatchBuilder, Sequence,
-        Timestamp, TimestampType, ValidationError,
+        Timestamp, TimestampType,
+    };
+}
+
+pub mod config {
+    //! Log and data directory configuration, using Kafka's keys.
+    //!
+    //! [`LogConfig`](crate::LogConfig) holds a topic's keys and [`BrokerConfig`] a broker's. Each field is named after its key, with underscores
+    //! for dots. [`LogConfig::validate`](crate::LogConfig::validate) checks ranges and cross-key rules, including for values set in code.
+    //! [`ConfigResolver`] determines the configuration of the topics in an existing directory.
+
+    pub use crate::error::ConfigError;
+    pub use crate::kafka::config::{
+        AssignedReplica, BrokerConfig, CleanupPolicy, ClusterMetadata, CompressionType, ConfigOrigin,
+        ConfigResolver, ConfigSources, NodeAssignment, ResolvedConfig, ThrottledReplicas,
     };
 }
 
@@ -53,7 +68,9 @@ pub mod directory {
     //!
     //! These types are used with [`LogDir`](crate::LogDir) and [`LogManager`](crate::LogManager).
 
-    pub use kseg_format::{CheckpointError, SmallFileError, TopicPartition, Uuid};
+    pub use kseg_format::checkpoint::CheckpointError;
+    pub use kseg_format::metadata_files::SmallFileError;
+    pub use kseg_format::{TopicPartition, Uuid};
 
     pub use crate::error::{DirNameError, TopicNameError, TopicProblem};
     pub use crate::kafka::config::topics_file::Topic;
@@ -114,7 +131,8 @@ pub mod broker {
     //! A [`Log`](crate::Log) maintains its own [`LeaderEpochCache`] and [`ProducerState`]. Use these two directly only to build
     //! another kind of log.
 
-    pub use kseg_format::{EpochEntry, SnapshotBatch, SnapshotEntry, SnapshotError};
+    pub use kseg_format::checkpoint::EpochEntry;
+    pub use kseg_format::producer_snapshot::{SnapshotBatch, SnapshotEntry, SnapshotError};
 
     pub use crate::error::ProducerStateError;
     pub use crate::kafka::leader_epoch::{

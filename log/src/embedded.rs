@@ -9,5 +9,4 @@ pub(crate) mod dir_shared;
 pub(crate) mod hooks;
 pub(crate) mod journal;
 pub(crate) mod partition;
-#[doc(hidden)]
-pub mod store_api;
+pub(crate) mod store_api;

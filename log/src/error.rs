@@ -12,9 +12,10 @@ mod topic;
 
 use std::path::{Path, PathBuf};
 
-use kseg_format::{
-    CheckpointError, DecodeError, NewerFormat, Offset, SmallFileError, TopicPartition, Uuid, ValidationError,
-};
+use kseg_format::checkpoint::CheckpointError;
+use kseg_format::metadata_files::SmallFileError;
+use kseg_format::validate::ValidationError;
+use kseg_format::{DecodeError, NewerFormat, Offset, TopicPartition, Uuid};
 use kseg_io_backends::IoError;
 
 pub use self::config::ConfigError;

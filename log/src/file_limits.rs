@@ -2,7 +2,7 @@
 //!
 //! Each expansion covers the shortest entries of the format, and the copies that an open keeps.
 
-use kseg_io_backends::FileLimit;
+use kseg_io_backends::internal::FileLimit;
 
 /// A checkpoint of offsets or of leader epochs. It has room for 230,000 partitions with the longest names.
 pub(crate) const CHECKPOINT: FileLimit = FileLimit::new(64 << 20, 32);

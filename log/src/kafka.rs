@@ -6,7 +6,7 @@
 // First, so that the API documentation of `Log` starts with its methods.
 pub(crate) mod partition;
 
-pub mod config;
+pub(crate) mod config;
 pub(crate) mod dir;
 pub(crate) mod dir_shared;
 pub(crate) mod leader_epoch;

@@ -58,12 +58,12 @@ mod formats;
 #[cfg(any(doc, doctest))]
 pub mod guides;
 mod inspect;
+#[doc(hidden)]
+pub mod internal;
 #[cfg(any(loom, doc))]
 pub mod model;
-mod old_paths;
 mod order;
-#[doc(hidden)]
-pub mod own_files;
+mod own_files;
 pub mod repair;
 pub mod runtime;
 mod sync;
@@ -71,13 +71,9 @@ mod sync;
 mod test_sample;
 pub mod verify;
 
-pub use api::{append, broker, cleanup, diagnostics, directory, read, record};
-#[doc(hidden)]
-pub use embedded::store_api;
+pub use api::{append, broker, cleanup, config, diagnostics, directory, read, record};
 pub use error::{Error, Result};
-pub use inspect::read_only::{LogReader, file_scan};
-pub use kafka::config;
-#[doc(inline)]
+pub use inspect::read_only::LogReader;
 pub use kafka::config::LogConfig;
 pub use kafka::dir::{LogDir, LogDirOptions};
 pub use kafka::manager::LogManager;
@@ -87,9 +83,10 @@ pub use kafka::partition::open::OpenOptions;
 pub use kafka::partition::read::Isolation;
 pub use kafka::record_reader::RecordReader;
 pub use kseg_format::Offset;
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+
+// The user guides also show these two at the root.
 #[doc(no_inline)]
-pub use old_paths::*;
+pub use {append::WriterOptions, directory::TopicPartition};
 
 // The crates whose types appear in this crate's signatures.
 pub use {bytes, kseg_format, kseg_index, kseg_io_backends, kseg_segment};

@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn only_listed_names_and_their_copies_are_recognized() {
         let copies = ["kseg-manifest.tmp", "kseg-topics.json.cut.1", "kseg-restored.json"];
-        for name in kseg_journal::FILE_NAMES.into_iter().chain(copies) {
+        for name in kseg_journal::internal::FILE_NAMES.into_iter().chain(copies) {
             assert!(contains(Place::DataDir, name), "{name}");
             assert!(!contains(Place::Partition, name), "{name}");
         }

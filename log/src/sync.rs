@@ -2,9 +2,11 @@
 
 /// The channel to the scheduler thread, which never blocks on it.
 pub(crate) use crossbeam_channel::{Sender, TryRecvError, unbounded};
-pub(crate) use kseg_io_backends::env;
-pub(crate) use kseg_io_backends::env::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
-pub(crate) use kseg_io_backends::env::{
+pub(crate) use kseg_io_backends::internal::env;
+pub(crate) use kseg_io_backends::internal::env::atomic::{
+    AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering,
+};
+pub(crate) use kseg_io_backends::internal::env::{
     Instant, Mutex, MutexGuard, RwLock, Thread, ThreadId, current, note_drop, note_drops, park, park_timeout,
     unless_panics, yield_now,
 };
@@ -30,6 +32,6 @@ fn within_descriptors(threads: usize) -> usize {
         return threads;
     }
 
-    let room = kseg_io_backends::descriptor_limit().unwrap_or(u64::MAX) / 8 / 4;
+    let room = kseg_io_backends::internal::descriptor_limit().unwrap_or(u64::MAX) / 8 / 4;
     usize::try_from(room).unwrap_or(usize::MAX).clamp(THREADS_MIN, threads)
 }

@@ -10,7 +10,7 @@
 //! for finding in &report.findings {
 //!     println!("{} {}: {}", finding.problem.code(), finding.path.display(), finding.message);
 //! }
-//! # Ok::<(), kseg_log::IoError>(())
+//! # Ok::<(), kseg_log::runtime::IoError>(())
 //! ```
 
 pub(crate) mod change;
@@ -32,7 +32,6 @@ mod transactions;
 mod verifier;
 pub(crate) mod walk;
 
-pub use crate::kafka::config::{AssignedReplica, NodeAssignment};
 pub use problem::Problem;
 pub use report::{Finding, Report, Severity};
 pub use verifier::Verifier;

@@ -15,9 +15,9 @@ use kseg_format::{
 };
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
 use kseg_log::append::{FlushHandle, WriterOptions};
-use kseg_log::kseg_segment::ResumePoint;
+use kseg_log::internal::store::{Commit, StoreDir, StoreLog};
+use kseg_log::kseg_segment::internal::ResumePoint;
 use kseg_log::runtime::{ManualClock, ManualScheduler};
-use kseg_log::store_api::{Commit, StoreDir, StoreLog};
 use kseg_log::{BatchWriter, Error, Isolation, Log, LogDir, LogDirOptions, TopicPartition, model};
 use loom::future::block_on;
 

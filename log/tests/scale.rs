@@ -16,10 +16,9 @@ use std::time::Duration;
 use bytes::BytesMut;
 use kseg_format::{LeaderEpoch, Offset, Origin, testing};
 use kseg_io_backends::{Backend, Call, Metered};
-use kseg_log::{
-    Isolation, LoadOptions, Log, LogConfig, LogDir, LogDirOptions, ManualClock, ManualScheduler, OpenOptions,
-    TopicPartition,
-};
+use kseg_log::directory::LoadOptions;
+use kseg_log::runtime::{ManualClock, ManualScheduler};
+use kseg_log::{Isolation, Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 
 use crate::sample::size;
 

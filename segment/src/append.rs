@@ -284,7 +284,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if an index cannot be opened.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn count_from_last_entry(&self) -> Result<()> {
         let entry = self.with_indexes(Indexes::last_offset_entry)?.position;
         self.tail.lock().bytes_since_index_entry = self.size().saturating_sub(u64::from(entry));

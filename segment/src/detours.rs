@@ -52,7 +52,7 @@ impl Detours {
     }
 }
 
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+#[doc(hidden)]
 impl Segment {
     /// Makes [`check`](Self::check) pass the damaged `bytes`, and lookups too, as [`skip_damage`](Self::skip_damage) does.
     ///

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use kseg_format::{AbortedError, DecodeError, NewerFormat, Offset};
+use kseg_format::transaction_index::AbortedError;
+use kseg_format::{DecodeError, NewerFormat, Offset};
 use kseg_index::IndexError;
 use kseg_io_backends::{IoError, Verdict};
 

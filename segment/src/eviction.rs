@@ -8,7 +8,8 @@
 
 mod queue;
 
-use kseg_io_backends::{Backend, descriptor_limit};
+use kseg_io_backends::Backend;
+use kseg_io_backends::internal::descriptor_limit;
 
 pub(crate) use self::queue::{Evict, Queue, Usage};
 use crate::error::Error;

@@ -143,7 +143,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if a file cannot be opened, created or read.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn open_indexes(&self) -> Result<()> {
         self.with_indexes(|_| Ok(()))
     }
@@ -292,7 +292,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if an index cannot be opened.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn index_sizes(&self) -> Result<(u64, u64)> {
         self.with_indexes(|indexes| Ok((indexes.offset.used() as u64, indexes.time.used() as u64)))
     }

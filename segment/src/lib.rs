@@ -15,13 +15,12 @@
 //! | Keep a log | [`RollingLog`], [`SegmentConfig`], [`Cut`], [`Error`] |
 //! | Write a segment | [`Segment::create`], [`append`](Segment::append), [`flush`](Segment::flush), [`close`](Segment::close) |
 //! | Reopen it | [`Segment::open`], [`recover`](Segment::recover), [`activate`](Segment::activate), [`Recovered`] |
-//! | Read it | [`Segment::read`], [`find_by_timestamp`](Segment::find_by_timestamp), [`SegmentRead`], [`FileRegion`], [`BatchRead`] |
+//! | Read it | [`Segment::read`], [`find_by_timestamp`](Segment::find_by_timestamp), [`SegmentRead`], [`FileRegion`] |
 //! | Free it | [`Segment::truncate_to`], [`remove`](Segment::remove) |
 //! | Roll | [`Segment::roll_check`], [`roll_reason`], [`seal`](Segment::seal) |
 //! | Scan any `.log` file | [`Headers`], [`BatchReader`], [`ReadAt`] |
 //! | Name files | [`file_name`], [`parse_file_name`], [`FileKind`], [`Suffix`] |
 //! | Compact or split | [`Replacement`], [`Finished`], [`Segment::split`], [`Part`] |
-//! | Write your own recovery | [`Segment::check`], [`Checked`], [`ResumePoint`], [`persist_cached`], [`persist_marked`], [`finish_evictions`] |
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 
@@ -64,22 +63,28 @@ mod write_rules;
 pub use config::{MAX_SEGMENT_SIZE, SegmentConfig};
 pub use error::{Error, Result};
 pub use file_names::{FileKind, FileName, Suffix, file_name, parse_file_name};
-pub use indexes::map_region::MapRegion;
 pub use log_file::FileRegion;
 pub use lookup::{BatchPlace, SegmentRead, TimestampedOffset};
-pub use point_read::BatchRead;
-pub use recovery::persist::{finish_evictions, persist_cached, persist_marked};
-pub use recovery::resume::ResumePoint;
-pub use recovery::truncate_torn_tail::unused_cut_name;
 pub use recovery::truncate_torn_tail::{Cut, CutReason};
-pub use recovery::{Checked, Overflow, Recovered};
+pub use recovery::{Overflow, Recovered};
 pub use replacement::{Finished, Replacement};
 pub use roll_decision::{RollCheck, RollReason, roll_reason};
 pub use rolling::RollingLog;
 pub use scan::{BatchReader, Headers, ReadAt};
 pub use segment::Segment;
 pub use split::Part;
-pub use timestamps::verify::is_time_index_stamp;
+
+/// The items that only other kseg crates use. They can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::indexes::map_region::MapRegion;
+    pub use crate::point_read::BatchRead;
+    pub use crate::recovery::Checked;
+    pub use crate::recovery::persist::{finish_evictions, persist_cached, persist_marked};
+    pub use crate::recovery::resume::ResumePoint;
+    pub use crate::recovery::truncate_torn_tail::unused_cut_name;
+    pub use crate::timestamps::verify::is_time_index_stamp;
+}
 
 // The crates whose types appear in this crate's signatures.
 pub use {bytes, kseg_format, kseg_index, kseg_io_backends};

@@ -46,8 +46,8 @@ impl Segment {
     /// Syncs the `.log` files of many segments concurrently, and returns the result for each.
     ///
     /// A later [`flush`](Self::flush) then has only the indexes and newer batches left. All files are open during the call,
-    /// so pass at most [`group_size`](kseg_io_backends::group_size) segments.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    /// so pass at most [`group_size`](kseg_io_backends::internal::group_size) segments.
+    #[doc(hidden)]
     pub fn flush_batches(segments: &[&Segment]) -> Vec<Result<()>> {
         let opened: Vec<_> = segments.iter().map(|segment| segment.log.open_for_flush()).collect();
         let appenders: Vec<_> = opened.iter().flatten().flatten().cloned().collect();
@@ -78,7 +78,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if a write fails.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn write_out(&self) -> Result<()> {
         Ok(self.log.open()?.write_out()?)
     }
@@ -206,7 +206,7 @@ impl Segment {
     ///
     /// Appended batches are synced first. If that fails, the file stays open and the next append or flush returns the
     /// error.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn suspend(&self) {
         if self.log.is_lean() && self.indexes().active {
             self.log.try_evict();
@@ -218,7 +218,7 @@ impl Segment {
     }
 
     /// Calls [`suspend`](Self::suspend) if the `.log` file has not been used since the previous call.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn suspend_if_idle(&self) {
         if self.log.is_used() { self.log.forget_use() } else { self.suspend() }
     }
@@ -227,16 +227,9 @@ impl Segment {
     ///
     /// Use this after scanning a segment whose batches are durable. The file is reopened on demand. The
     /// indexes stay open, and existing [`FileRegion`](crate::FileRegion)s stay readable.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn release_file(&self) -> bool {
         !self.indexes().active && self.log.rest()
-    }
-
-    /// The former name of [`release_file`](Self::release_file).
-    #[deprecated(note = "renamed to `release_file`")]
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
-    pub fn let_go(&self) -> bool {
-        self.release_file()
     }
 
     /// Closes the segment. Adds the final time index entry, trims unused space from the files and syncs the
@@ -257,7 +250,7 @@ impl Segment {
     ///
     /// # Errors
     /// The same as [`close`](Self::close).
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn close_unsynced(&self, unsynced: &mut Vec<PathBuf>) -> Result<()> {
         self.close_with(Some(unsynced))
     }
@@ -357,7 +350,7 @@ impl Segment {
     }
 
     /// Runs the first step of [`remove`](Self::remove), which closes the files.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn abandon_deleted(&self) {
         self.abandon();
         self.txn_index.note_removal();
@@ -365,7 +358,7 @@ impl Segment {
 
     /// Works like [`abandon_deleted`](Self::abandon_deleted), but returns `false` instead of waiting for another call.
     /// Some of the files may then be closed.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn try_abandon_deleted(&self) -> bool {
         let Some(mut indexes) = self.try_indexes_mut() else { return false };
         indexes.release();
@@ -379,7 +372,7 @@ impl Segment {
     ///
     /// # Errors
     /// Those of `remove`.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn remove_files(&self, log: &Path) -> Result<()> {
         let name = log.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let mut first = Ok(());

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kseg_io_backends::custom::Space;
+use kseg_io_backends::internal::{DiskId, JobClass, check_name};
 use kseg_io_backends::{
-    Appender, Backend, DiskId, IoError, JobClass, Op, OpenHow, RawFile, Reserve, Space, Verdict, appender,
-    check_name, spawn_blocking,
+    Appender, Backend, IoError, Op, OpenHow, RawFile, Reserve, Verdict, appender, spawn_blocking,
 };
 
 use crate::config::MAX_SEGMENT_SIZE;

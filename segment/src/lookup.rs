@@ -222,7 +222,7 @@ impl Segment {
     /// # Errors
     /// The errors of [`read`](Self::read), and [`Error::Corrupt`] if a scanned offset is out of order or not
     /// below `limit`. Such an offset could otherwise make the read skip batches.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn read_before(
         &self,
         offset: Offset,
@@ -435,7 +435,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] or [`Error::Corrupt`] if the lookup of `from` fails.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn region_from(&self, from: Option<Offset>) -> Result<FileRegion> {
         let start = match from {
             None => 0,

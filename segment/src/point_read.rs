@@ -87,7 +87,7 @@ impl Segment {
     ///
     /// Returns `None` for anything unusual, including errors. The caller must then use [`read`](Self::read),
     /// which reports errors and repairs the index.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn try_read_batch<'b>(&self, offset: Offset, buffer: &'b mut Vec<u8>) -> Option<Batch<'b>> {
         let entries = self.with_offset_index(|index| Ok(index.entries_around(offset))).ok()?;
         let file = self.log.open().ok()?;

@@ -38,7 +38,7 @@ impl RecentAppends {
     }
 }
 
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+#[doc(hidden)]
 impl Segment {
     /// Records that an append has written a batch with the base offset `first` at `position`.
     #[inline]

@@ -6,7 +6,8 @@ pub(crate) mod resume;
 pub(crate) mod truncate_torn_tail;
 mod unwritten;
 
-use kseg_format::{AbortedTransaction, Batch, BatchHeader, CheckedBatch, DecodeError, Offset};
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{Batch, BatchHeader, CheckedBatch, DecodeError, Offset};
 
 use crate::error::{Error, Result};
 use crate::indexes::file::IndexEnd;
@@ -256,7 +257,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if a file cannot be read.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn is_as_left(&self, expected: Option<Offset>) -> Result<bool> {
         let tail = self.scan_tail()?;
         if expected.map_or(tail.in_order, |end| end == tail.next_offset) {

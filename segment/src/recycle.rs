@@ -20,7 +20,7 @@ use crate::indexes::file::view::Kind;
 use crate::log_file::LogFile;
 use crate::segment::Segment;
 
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+#[doc(hidden)]
 impl Segment {
     /// Works like [`create`](Self::create) for the successor of this sealed segment, which is about to be deleted.
     ///

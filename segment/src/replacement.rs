@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use kseg_format::{AbortedTransaction, Batches, Offset};
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{Batches, Offset};
 use kseg_index::TimestampOffset;
 use kseg_io_backends::{Advice, Backend, Op};
 

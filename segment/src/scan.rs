@@ -6,7 +6,8 @@
 
 use std::path::PathBuf;
 
-use kseg_format::{Batch, BatchHeader, DecodeError, Framed, HEADER_UP_TO_MAGIC, Magic, NewerFormat, frame};
+use kseg_format::framing::{Framed, frame};
+use kseg_format::{Batch, BatchHeader, DecodeError, HEADER_UP_TO_MAGIC, Magic, NewerFormat};
 use kseg_io_backends::{Appender, IoError, RawFile};
 
 use crate::error::{Error, Result};

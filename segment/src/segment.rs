@@ -190,7 +190,7 @@ impl Segment {
     /// | `.log` file after repeated large flushes with direct I/O | has its exact length | can end with zeros, which saves a write |
     /// | descriptor and any maps | stay open | closed by [`suspend`](Self::suspend) or near the limits of the process, and reopened on demand |
     #[must_use]
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn lean(self) -> Segment {
         let mut indexes = self.indexes_mut();
         indexes.offset.grow_on_demand();
@@ -204,7 +204,7 @@ impl Segment {
     ///
     /// Use this if you can free space for the file, because other processes take a missing index for damage.
     #[must_use]
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn requiring_index_files(self) -> Segment {
         let mut indexes = self.indexes_mut();
         indexes.offset.require_file();
@@ -241,7 +241,7 @@ impl Segment {
 
     /// Returns a counter that [`truncate_to`](Self::truncate_to) increments. If it changes during a read, the
     /// read must be repeated.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn truncations(&self) -> u64 {
         // Pairs with the Release in `truncate_to`: a reader that saw bytes written after a truncation sees its count.
         self.truncations.load(Ordering::Acquire)

@@ -2,8 +2,8 @@
 
 pub(crate) use std::thread::panicking;
 
-pub(crate) use kseg_io_backends::env::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-pub(crate) use kseg_io_backends::env::{Mutex, ProcessLocal, RwLock, is_simulated};
+pub(crate) use kseg_io_backends::internal::env::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+pub(crate) use kseg_io_backends::internal::env::{Mutex, ProcessLocal, RwLock, is_simulated};
 
 /// Types that loom does not replace. The model of `kseg-index` covers the words of an index.
 pub(crate) mod real {

@@ -119,7 +119,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Corrupt`] in that case, or [`Error::Io`] if a file cannot be read.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn check_largest(&self) -> Result<()> {
         self.largest()?;
         if !self.has_stopped_early.load(Ordering::Relaxed) {

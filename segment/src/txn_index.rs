@@ -14,8 +14,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_format::{AbortedError, AbortedTransaction, NewerFormat, Offset};
-use kseg_io_backends::{FileLimit, Op, OpenHow, RawFile, Verdict, write_all};
+use kseg_format::transaction_index::{AbortedError, AbortedTransaction};
+use kseg_format::{NewerFormat, Offset};
+use kseg_io_backends::internal::FileLimit;
+use kseg_io_backends::{Op, OpenHow, RawFile, Verdict, write_all};
 
 use crate::error::{Error, Result};
 use crate::file_names::{FileKind, Suffix, file_name};
@@ -108,7 +110,7 @@ impl TxnIndex {
 impl Segment {
     /// Returns `false` if the segment is known to have no aborted transactions. Does no I/O.
     #[inline]
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn may_have_aborted(&self) -> bool {
         self.may_have_aborted.load(Ordering::Relaxed)
     }
@@ -117,7 +119,7 @@ impl Segment {
     ///
     /// Take the value from a listing of the folder. Without an index, [`collect_aborted`](Self::collect_aborted) needs no I/O.
     #[must_use]
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn with_txn_index(self, exists: bool) -> Segment {
         self.may_have_aborted.store(exists, Ordering::Relaxed);
         self
@@ -126,7 +128,7 @@ impl Segment {
     /// Records that the transaction index of a segment that was just opened has `entries` entries. A query then fails if it
     /// finds fewer.
     #[must_use]
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn expecting_aborted(self, entries: u64) -> Segment {
         if entries > 0 {
             self.txn_index.file.write().entries = entries;
@@ -291,7 +293,7 @@ impl Segment {
     /// [`Error::Io`] if the index cannot be read.
     ///
     /// Source: Kafka `TransactionIndex.sanityCheck`, which only rejects offsets below the base offset.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn aborted_are_sound(&self, end: Offset) -> Result<bool> {
         let path = self.txn_path();
         let bytes = self.aborted_bytes(&path)?;
@@ -316,7 +318,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if the write fails. The file then has either the old or the new contents.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn replace_aborted(&self, transactions: &[AbortedTransaction]) -> Result<()> {
         let bytes = encode_aborted(transactions);
         self.may_have_aborted.store(true, Ordering::Relaxed);

@@ -6,7 +6,7 @@ use crate::error::Result;
 use crate::file_names::{FileKind, Suffix, file_name};
 use crate::segment::Segment;
 
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+#[doc(hidden)]
 impl Segment {
     /// Returns whether a [`rename`](Self::rename) to [`Suffix::Deleted`] may copy the `.log` file.
     pub fn rename_may_copy(&self) -> bool {

@@ -26,8 +26,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_io_backends::{FileLimit, IoError, as_background};
-use kseg_log::ReadError;
+use kseg_io_backends::IoError;
+use kseg_io_backends::internal::{FileLimit, as_background};
+use kseg_log::read::ReadError;
 
 pub use self::access::Readers;
 pub use self::commit::CONFIG_FILE;
@@ -67,8 +68,8 @@ pub struct BackupReport {
     pub warnings: Vec<String>,
 }
 
-fn warnings(snapshot: &kseg_log::file_scan::image::DirSnapshot, root: &Path) -> Vec<String> {
-    let path = root.join(kseg_log::own_files::MANIFEST);
+fn warnings(snapshot: &kseg_log::internal::inspect::DirSnapshot, root: &Path) -> Vec<String> {
+    let path = root.join(kseg_log::internal::own_files::MANIFEST);
     Vec::from_iter(snapshot.manifest_damage().map(|damage| format!("{}: {damage}", path.display())))
 }
 
@@ -243,7 +244,7 @@ impl From<Error> for Failure {
 
 /// Returns the number of segments that a step of a backup may keep open.
 fn open_files_max() -> usize {
-    kseg_io_backends::descriptor_limit().map_or(u64::MAX, |limit| limit / 16).min(1024) as usize
+    kseg_io_backends::internal::descriptor_limit().map_or(u64::MAX, |limit| limit / 16).min(1024) as usize
 }
 
 /// Reads a metadata file, if it exists.

@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use kseg_log::{Offset, Timestamp};
+use kseg_log::Offset;
+use kseg_log::record::Timestamp;
 
 use crate::error::{Error, Result};
 

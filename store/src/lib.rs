@@ -45,10 +45,10 @@ pub use write::ack::Ack;
 pub use write::queue::Health;
 pub use write::record::{IntoBytes, Record};
 
-/// The interface to `kseg-archive`. Not part of the stable API.
+/// The items that only other kseg crates use. They can change in any release.
 #[doc(hidden)]
-pub mod archive_parts {
-    pub use kseg_log::store_api::{move_entry, read_config_file};
+pub mod internal {
+    pub use kseg_log::internal::store::{move_entry, read_config_file};
 
     pub use crate::backup::archive::{Attached, Tier};
     pub use crate::backup::{

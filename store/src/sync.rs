@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use kseg_io_backends::env;
-pub(crate) use kseg_io_backends::env::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-pub(crate) use kseg_io_backends::env::{
+use kseg_io_backends::internal::env;
+pub(crate) use kseg_io_backends::internal::env::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+pub(crate) use kseg_io_backends::internal::env::{
     Condvar, Instant, Mutex, MutexGuard, OnceLock, current, expires_early, note_drops, on_threads, random,
     sleep, with_local, yield_now,
 };

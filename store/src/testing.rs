@@ -31,7 +31,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use kseg_io_backends::env::{self, simulation};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::simulation;
 use kseg_io_backends::{Faulty, Loss, PowerLoss};
 
 use crate::{Backend, Result, Store, StoreBuilder};

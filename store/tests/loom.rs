@@ -20,7 +20,7 @@ use loom::thread;
 /// Runs `body` in every interleaving. Fails if it needs a timer, which would hide a lost wake-up.
 fn check_without_timers(body: impl Fn() + Send + Sync + 'static) {
     kseg_log::model::check(move || {
-        let started = kseg_io_backends::env::Instant::now();
+        let started = kseg_io_backends::internal::env::Instant::now();
         body();
         assert!(started.elapsed().is_zero(), "a call has waited for a timer");
     });

@@ -66,7 +66,7 @@ fn log_flush(dir: &Path) -> Result<f64> {
     let mut writer = BatchWriter::new(Arc::clone(&log), WriterOptions::default());
     let flush = || {
         for _ in 0..4 {
-            writer.append(Some(kseg_log::Timestamp::new(log.now_ms())), None, Some(&VALUE), &[])?;
+            writer.append(Some(kseg_log::record::Timestamp::new(log.now_ms())), None, Some(&VALUE), &[])?;
         }
         writer.flush()?;
         Ok(log.flush(false)?)

@@ -15,10 +15,9 @@ use std::sync::Arc;
 
 use kseg_format::{Batches, Codec, Offset, Timestamp};
 use kseg_io_backends::{Backend, StdBackend};
-use kseg_log::{
-    Isolation, Log, LogConfig, LogDir, LogDirOptions, OffsetCheckpoint, OpenOptions, TimestampQuery,
-    TopicPartition,
-};
+use kseg_log::directory::OffsetCheckpoint;
+use kseg_log::read::TimestampQuery;
+use kseg_log::{Isolation, Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 use tempfile::TempDir;
 
 use crate::{shell, workspace};

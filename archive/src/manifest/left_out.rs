@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use kseg_format::Uuid;
-use kseg_log::check_topic_name;
-use kseg_store::archive_parts::{POSITIONS_TOPIC, TopicEntry};
+use kseg_log::directory::check_topic_name;
+use kseg_store::internal::{POSITIONS_TOPIC, TopicEntry};
 use serde::{Deserialize, Serialize};
 
 use super::{ArchiveManifest, Cause, Gap, Partition, Topic, topic_key};

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use kseg_format::{BatchHeader, Offset};
-use kseg_log::cleanup::{RetentionLimit, plan_retention};
+use kseg_log::LogConfig;
+use kseg_log::cleanup::{RetentionLimit, SegmentFacts, plan_retention};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
-use kseg_log::{LogConfig, SegmentFacts};
 use serde::{Deserialize, Serialize};
 
 use super::left_out::LeftOut;

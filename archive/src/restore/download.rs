@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_format::{MetaProperties, TopicPartition};
+use kseg_format::TopicPartition;
+use kseg_format::metadata_files::MetaProperties;
 use kseg_io_backends::{Advice, IoError, Op, OpenHow, RawFile, write_all};
 
 use super::plan::Plan;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kseg_format::{Offset, Timestamp};
-use kseg_log::CLUSTER_METADATA_TOPIC;
+use kseg_log::directory::CLUSTER_METADATA_TOPIC;
 
 use super::{Restore, State};
 use crate::Result;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_log::CLUSTER_METADATA_TOPIC;
+use kseg_log::directory::CLUSTER_METADATA_TOPIC;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
-use kseg_store::archive_parts::POSITIONS_TOPIC;
+use kseg_store::internal::POSITIONS_TOPIC;
 
 use super::until::{Cut, cut, find_loss};
 use super::{Restore, State};

@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS};
-use kseg_format::{
-    CleanShutdown, MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, print_offsets,
-};
+use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS};
+use kseg_format::checkpoint::print_offsets;
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties, PartitionMetadata};
+use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Held, IoError, Kind, Op, OpenHow, StdBackend, write_all};
-use kseg_log::file_scan::image::Offloaded;
-use kseg_log::own_files::UNFINISHED_COPY;
+use kseg_log::directory::{CLUSTER_METADATA_TOPIC, LoadOptions};
+use kseg_log::internal::inspect::Offloaded;
+use kseg_log::internal::own_files::UNFINISHED_COPY;
 use kseg_log::repair::Repair;
-use kseg_log::{CLUSTER_METADATA_TOPIC, LoadOptions, LogDir, LogDirOptions};
-use kseg_store::archive_parts::{
+use kseg_log::{LogDir, LogDirOptions};
+use kseg_store::internal::{
     ID_FILE, RESTORE_STAGING, Readers, create_marked, move_entry, positions_file, topics_file, write_notice,
 };
 use kseg_store::{Backend, Store};

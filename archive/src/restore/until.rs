@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use kseg_format::{Batch, BatchOptions, Batches, Offset, Producer, RecordBatchBuilder, Timestamp};
-use kseg_log::file_scan::DECOMPRESSED_MAX;
+use kseg_log::internal::inspect::DECOMPRESSED_MAX;
 
 use crate::Result;
 use crate::blocks::Block;

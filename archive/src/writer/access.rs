@@ -1,7 +1,7 @@
 //! Keeps a `file://` archive from being more readable than its source.
 
 use kseg_io_backends::{Backend, IoError, StdBackend};
-use kseg_store::archive_parts::{Readers, Source};
+use kseg_store::internal::{Readers, Source};
 
 use super::Writer;
 use crate::manifest::{FILES, MANIFESTS, TOPICS};

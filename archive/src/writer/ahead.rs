@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use kseg_store::archive_parts::{POSITIONS_TOPIC, Source};
+use kseg_store::internal::{POSITIONS_TOPIC, Source};
 
 use super::lineage::Lineage;
 use super::local::Local;

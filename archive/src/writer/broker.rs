@@ -5,11 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, RECOVERY_POINTS};
-use kseg_format::{MetaProperties, Offset, TopicPartition, Uuid};
-use kseg_log::file_scan::image::topic_id;
-use kseg_log::{CLUSTER_METADATA_TOPIC, ClusterMetadata, ConfigResolver, ConfigSources, OffsetCheckpoint};
-use kseg_store::archive_parts::{Cut, Directory, Failure, Listing, Source, Span, TopicEntry};
+use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, RECOVERY_POINTS};
+use kseg_format::metadata_files::MetaProperties;
+use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_log::config::{ClusterMetadata, ConfigResolver, ConfigSources};
+use kseg_log::directory::{CLUSTER_METADATA_TOPIC, OffsetCheckpoint};
+use kseg_log::internal::inspect::topic_id;
+use kseg_store::internal::{Cut, Directory, Failure, Listing, Source, Span, TopicEntry};
 use kseg_store::{Backend, Error, Result};
 
 use crate::sync::{Instant, sleep};

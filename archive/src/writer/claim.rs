@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kseg_log::{Clock, SystemClock};
-use kseg_store::archive_parts::{Cut, POSITIONS_TOPIC, Source};
+use kseg_log::runtime::{Clock, SystemClock};
+use kseg_store::internal::{Cut, POSITIONS_TOPIC, Source};
 
 use super::isolation::{is_unreadable_partition, readable_cut};
 use super::local::{Local, folder_id};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kseg_log::{Clock, SystemClock};
+use kseg_log::runtime::{Clock, SystemClock};
 
 use super::ledger::Ledger;
 use super::leftovers::Leftovers;

@@ -15,7 +15,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::{ControlFlow, Range};
 
 use kseg_format::{Batch, Batches, DecodeError, ProducerId, Record};
-use kseg_log::file_scan::DECOMPRESSED_MAX;
+use kseg_log::internal::inspect::DECOMPRESSED_MAX;
 
 use super::local::Local;
 use super::outcome::Severity;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use kseg_format::TopicPartition;
 use kseg_io_backends::{OpenHow, RawFile};
-use kseg_log::CLUSTER_METADATA_TOPIC;
-use kseg_log::file_scan::image::memory_file;
-use kseg_store::archive_parts::{CONFIG_FILE, Cut, Source, read_config_file};
+use kseg_log::directory::CLUSTER_METADATA_TOPIC;
+use kseg_log::internal::inspect::memory_file;
+use kseg_store::internal::{CONFIG_FILE, Cut, Source, read_config_file};
 
 use super::isolation::readable_cut;
 use super::transfers::NewObject;

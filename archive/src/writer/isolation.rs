@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kseg_format::TopicPartition;
-use kseg_store::archive_parts::{Cut, Failure, Source};
+use kseg_store::internal::{Cut, Failure, Source};
 
 use super::transfers::Attempts;
 use super::{ATTEMPTS, Stop, Upload, keeps_changing};

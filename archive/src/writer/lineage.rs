@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use kseg_store::archive_parts::Source;
+use kseg_store::internal::Source;
 
 use super::local::{Local, Match};
 use super::{Mode, Stop, Writer};

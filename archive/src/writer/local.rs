@@ -7,11 +7,11 @@ use std::time::UNIX_EPOCH;
 
 use kseg_format::{Batch, BatchHeader, Batches, Offset, TopicPartition, Uuid};
 use kseg_io_backends::IoError;
-use kseg_log::ReadWarning;
-use kseg_log::file_scan::image::{
+use kseg_log::internal::inspect::{
     BatchRuns, Run, deleted_before, find_batch, gap_at_start, memory_file, split_last,
 };
-use kseg_store::archive_parts::{Cut, Failure, Source, Span};
+use kseg_log::read::ReadWarning;
+use kseg_store::internal::{Cut, Failure, Source, Span};
 
 use super::Stop;
 use crate::Error;

@@ -13,8 +13,8 @@
 use std::ops::Range;
 
 use kseg_format::Offset;
-use kseg_format::checkpoint_files::LOG_STARTS;
-use kseg_log::CLUSTER_METADATA_TOPIC;
+use kseg_format::checkpoint::checkpoint_files::LOG_STARTS;
+use kseg_log::directory::CLUSTER_METADATA_TOPIC;
 
 use super::lineage::Lineage;
 use super::local::{Local, Match};

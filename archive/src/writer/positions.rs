@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use kseg_format::{BatchHeader, Batches, Offset, TopicPartition, Uuid};
-use kseg_log::file_scan::DECOMPRESSED_MAX;
-use kseg_store::archive_parts::{Cut, POSITIONS_TOPIC, PositionReplay, Source};
+use kseg_log::internal::inspect::DECOMPRESSED_MAX;
+use kseg_store::internal::{Cut, POSITIONS_TOPIC, PositionReplay, Source};
 
 use super::Stop;
 use super::local::Local;

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use kseg_format::{BatchHeader, Offset};
 use kseg_io_backends::OpenHow;
-use kseg_log::file_scan::image::{BatchRuns, Run};
+use kseg_log::internal::inspect::{BatchRuns, Run};
 
 use super::local::{Local, Match, is_compacted, next_run};
 use super::transfers::NewObject;

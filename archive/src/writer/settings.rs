@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use kseg_format::{Offset, TopicPartition};
-use kseg_log::{ConfigResolver, ConfigSources, LogConfig, OffsetCheckpoint};
-use kseg_store::archive_parts::Source;
+use kseg_log::LogConfig;
+use kseg_log::config::{ConfigResolver, ConfigSources};
+use kseg_log::directory::OffsetCheckpoint;
+use kseg_store::internal::Source;
 
 use super::Mode;
 use crate::{Error, Result};

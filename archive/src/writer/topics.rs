@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kseg_log::LogConfig;
-use kseg_store::archive_parts::{CONFIG_FILE, Cut, POSITIONS_TOPIC, PositionKey};
+use kseg_store::internal::{CONFIG_FILE, Cut, POSITIONS_TOPIC, PositionKey};
 
 use super::Upload;
 use super::outcome::Severity;

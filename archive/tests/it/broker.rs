@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use kseg_archive::{Error, PushReport};
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS};
-use kseg_format::{BatchOptions, LeaderEpoch, Offset, PartitionMetadata, RecordBatchBuilder, Timestamp};
-use kseg_io_backends::{Backend, StdBackend, env};
+use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{BatchOptions, LeaderEpoch, Offset, RecordBatchBuilder, Timestamp};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::{Backend, StdBackend};
 use kseg_log::verify::Verifier;
 
 use crate::fixture::{Fixture, files};

@@ -228,7 +228,7 @@ impl<'t> Trial<'t> {
         let data = self.fixture.path("data");
         let store = open(&data).unwrap();
         let mut warnings = store.recovery().warnings.clone();
-        if store.losses().iter().any(|loss| loss.topic == kseg_log::own_files::POSITIONS_TOPIC) {
+        if store.losses().iter().any(|loss| loss.topic == kseg_log::internal::own_files::POSITIONS_TOPIC) {
             warnings.retain(|warning| !warning.contains("but later saves may be lost"));
         }
         assert_eq!(warnings, [""; 0]);

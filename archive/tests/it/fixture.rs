@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kseg_archive::Archive;
-use kseg_io_backends::env::{Instant, now, sleep};
+use kseg_io_backends::internal::env::{Instant, now, sleep};
 use kseg_store::{Durability, Partition, Record, Store, StoredRecord, TopicConfig};
 use tempfile::TempDir;
 

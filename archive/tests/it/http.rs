@@ -6,7 +6,8 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kseg_archive::{Archive, Cursor, Error};
+use kseg_archive::internal::Cursor;
+use kseg_archive::{Archive, Error};
 use kseg_format::TopicPartition;
 
 use crate::fixture::{Fixture, PART_BYTES, assert_records, fill, partition};

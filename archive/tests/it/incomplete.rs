@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use kseg_archive::object_store::ObjectStoreExt;
-use kseg_io_backends::env::{now, sleep};
+use kseg_io_backends::internal::env::{now, sleep};
 use kseg_store::Store;
 use serde_json::Value;
 

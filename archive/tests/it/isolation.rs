@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_archive::Error;
-use kseg_io_backends::env::{Instant, sleep};
+use kseg_io_backends::internal::env::{Instant, sleep};
 use kseg_io_backends::{Call, Fault, Faulty, PowerLoss};
 use kseg_store::Store;
 
@@ -151,7 +151,7 @@ fn a_small_topic_is_archived_while_a_large_backlog_drains() {
             sleep(Duration::from_secs(130));
             during = client.fork();
             let (id, archive) = (kseg_format::TopicPartition::new("small", 0), during.archive());
-            assert_eq!(kseg_archive::Cursor::open(&archive, id).unwrap().range().end.get(), end);
+            assert_eq!(kseg_archive::internal::Cursor::open(&archive, id).unwrap().range().end.get(), end);
             assert_eq!(ends(&client), [0, 0], "a restore has the previous upload");
         }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kseg_archive::object_store::{Error, Result};
-use kseg_io_backends::env::Instant;
+use kseg_io_backends::internal::env::Instant;
 
 use crate::server::Fault;
 

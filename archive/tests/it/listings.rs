@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kseg_archive::Error;
-use kseg_io_backends::env::sleep;
+use kseg_io_backends::internal::env::sleep;
 
 use crate::fixture::{Fixture, fill, partition};
 use crate::records::assert_has;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kseg_archive::Cursor;
+use kseg_archive::internal::Cursor;
 use kseg_format::TopicPartition;
 use kseg_store::Store;
 

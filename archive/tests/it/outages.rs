@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_io_backends::PowerLoss;
-use kseg_io_backends::env::{Instant, sleep};
+use kseg_io_backends::internal::env::{Instant, sleep};
 use kseg_store::{ErrorKind, Store};
 
 use crate::fixture::{Fixture, PART_BYTES, assert_records, fill, partition, wait_until};

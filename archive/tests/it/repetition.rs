@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use kseg_archive::object_store::ObjectStoreExt;
-use kseg_io_backends::env::{Instant, sleep, spawn};
+use kseg_io_backends::internal::env::{Instant, sleep, spawn};
 use kseg_store::Store;
 
 use crate::fixture::{Fixture, MIB, PART_BYTES, fill, partition, small_segments};
@@ -160,7 +160,10 @@ fn a_large_request_that_hangs_does_not_delay_the_record_of_progress() {
         let check = spawn("reader", move || {
             sleep(Duration::from_secs(20));
             let id = kseg_format::TopicPartition::new("good", 0);
-            assert_eq!(kseg_archive::Cursor::open(&reader.archive(), id).unwrap().range().end.get(), 1);
+            assert_eq!(
+                kseg_archive::internal::Cursor::open(&reader.archive(), id).unwrap().range().end.get(),
+                1
+            );
         });
 
         let started = Instant::now();

@@ -19,7 +19,7 @@ use kseg_archive::object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result, UploadPart,
 };
-use kseg_io_backends::env;
+use kseg_io_backends::internal::env;
 use tokio::sync::RwLock;
 
 use crate::link::Link;

@@ -9,7 +9,7 @@ mod progress;
 use std::ops::Range;
 use std::panic::catch_unwind;
 
-use kseg_io_backends::env::simulation;
+use kseg_io_backends::internal::env::simulation;
 
 use crate::sample::simulation_seeds;
 

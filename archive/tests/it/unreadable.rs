@@ -4,10 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kseg_archive::Archive;
-use kseg_format::checkpoint_files::HIGH_WATERMARKS;
-use kseg_format::{PartitionMetadata, Uuid};
+use kseg_format::Uuid;
+use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
+use kseg_format::metadata_files::PartitionMetadata;
 use kseg_io_backends::{Backend, StdBackend};
-use kseg_log::own_files::POSITIONS_TOPIC;
+use kseg_log::internal::own_files::POSITIONS_TOPIC;
 use kseg_store::{Record, Store, TopicConfig};
 
 use crate::broker::{batches, write_identity};
@@ -20,7 +21,7 @@ use crate::simulation::simulate;
 
 const ACTIVE: &str = "00000000000000000000.log";
 const ID: &str = PartitionMetadata::FILE_NAME;
-const START: &str = kseg_log::own_files::LOG_START;
+const START: &str = kseg_log::internal::own_files::LOG_START;
 
 /// An object that takes the place of a file. None of them depends on permissions.
 #[derive(Clone, Copy, Debug)]

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use criterion::Criterion;
 use kseg_format::{LeaderEpoch, Offset, Origin, Timestamp};
-use kseg_log::{BatchWriter, Isolation, Log, TimestampQuery};
+use kseg_log::read::TimestampQuery;
+use kseg_log::{BatchWriter, Isolation, Log};
 
 use crate::support::{self, BATCHES, VALUE, time_appends};
 

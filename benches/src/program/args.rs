@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::{Plan, SyncPolicy, Workload};
 use clap::Parser;
 use kseg_format::Codec;
-use kseg_io_backends::units::{parse_duration, parse_size};
+use kseg_io_backends::internal::units::{parse_duration, parse_size};
 
 use crate::bench::check_rate;
 use crate::program::Result;

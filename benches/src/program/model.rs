@@ -550,7 +550,7 @@ impl Candidate {
 /// Escapes control characters, which would corrupt tables, terminals and SVG.
 fn replace_controls(value: &mut Value) {
     match value {
-        Value::String(text) => *text = kseg_io_backends::escape::escape(&text),
+        Value::String(text) => *text = kseg_io_backends::internal::escape::escape(&text),
         Value::Array(items) => items.iter_mut().for_each(replace_controls),
         Value::Object(fields) => fields.values_mut().for_each(replace_controls),
         _ => {}

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kseg_io_backends::units::{UnitError, has_ambiguous_separator, parse_duration_in, parse_size};
+use kseg_io_backends::internal::units::{UnitError, has_ambiguous_separator, parse_duration_in, parse_size};
 
 use crate::bench::check_rate;
 use crate::program::stream_rate::{MIB, RANGE};

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 
 use clap::error::ContextValue;
 use console::Style;
-use kseg_io_backends::escape::escape;
+use kseg_io_backends::internal::escape::escape;
 use textwrap::core::display_width;
 
 use crate::Category;

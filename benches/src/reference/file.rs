@@ -15,9 +15,9 @@ use std::sync::{Arc, LazyLock};
 use bytes::{Buf, Bytes, BytesMut};
 use futures::executor::{ThreadPool, block_on};
 use futures::future::{FutureExt, RemoteHandle};
+use kseg_io_backends::custom::{AppendPlan, Space, aligned_bytes};
 use kseg_io_backends::{
-    Advice, AppendPlan, Backend, Gather, IoError, Op, OpenHow, RawFile, Reserve, Space, StdBackend, Through,
-    Ticket, aligned_bytes,
+    Advice, Backend, Gather, IoError, Op, OpenHow, RawFile, Reserve, StdBackend, Through, Ticket,
 };
 use parking_lot::Mutex;
 

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_format::Codec;
-use kseg_io_backends::{Backend, BackendSpec, Space};
+use kseg_io_backends::custom::Space;
+use kseg_io_backends::{Backend, BackendSpec};
 
 use super::replay::Sample;
 use super::source::{Source, records_per_batch};

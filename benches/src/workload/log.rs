@@ -8,7 +8,9 @@ use bytes::BytesMut;
 use futures::future::LocalBoxFuture;
 use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::Backend;
-use kseg_log::{Error, Isolation, Log, OpenOptions, ThreadScheduler, TransactionVersion};
+use kseg_log::broker::TransactionVersion;
+use kseg_log::runtime::ThreadScheduler;
+use kseg_log::{Error, Isolation, Log, OpenOptions};
 use parking_lot::Mutex;
 
 use super::job::Job;

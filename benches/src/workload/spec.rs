@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use kseg_format::Codec;
-use kseg_io_backends::units::parse_duration;
+use kseg_io_backends::internal::units::parse_duration;
 
 use crate::bench::check_rate;
 use crate::error::BenchError;

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kseg_io_backends::custom::Space;
 use kseg_io_backends::{
     Align, Backend, Done, FileCaps, Gather, IoError, MapAccess, MappedRegion, Namespace, Op, OpenHow,
-    RawFile, Space, Through, Ticket,
+    RawFile, Through, Ticket,
 };
 
 #[derive(Debug)]

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use kseg_format::Offset;
 use kseg_io_backends::DirAnchor;
-use kseg_log::{Compaction, Log, TopicPartition};
+use kseg_log::cleanup::Compaction;
+use kseg_log::{Log, TopicPartition};
 
 use super::Manager;
 use crate::error::{Error, Result};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_format::{Offset, Timestamp};
-use kseg_io_backends::urgency;
+use kseg_io_backends::internal::urgency;
 use kseg_log::{Log, TopicPartition};
 
 use super::{Job, Manager};

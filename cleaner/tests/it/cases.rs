@@ -1,6 +1,6 @@
 //! Regression tests for known cleaner bugs in log selection.
 
-use kseg_cleaner::{LogFacts, Reset, Rules, Sections, SegmentFacts, select};
+use kseg_cleaner::internal::{LogFacts, Reset, Rules, Sections, SegmentFacts, select};
 use kseg_format::{Offset, Timestamp};
 
 use crate::{TestLog, min_lag, ratio};

@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use kseg_cleaner::{Cleaner, Dirty, Pace, Result};
 use kseg_format::{BatchOptions, LeaderEpoch, Offset, Origin, Timestamp};
-use kseg_io_backends::env::{self, simulation};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::simulation;
 use kseg_io_backends::{Backend, MemoryBackend, Moment, Watched};
 use kseg_log::{Log, LogConfig};
 

@@ -12,7 +12,9 @@ use kseg_format::{
     ProducerEpoch, ProducerId, Sequence, Timestamp, testing,
 };
 use kseg_io_backends::{Backend, MemoryBackend};
-use kseg_log::{Log, LogConfig, ManualClock, ManualScheduler, OpenOptions, TransactionVersion};
+use kseg_log::broker::TransactionVersion;
+use kseg_log::runtime::{ManualClock, ManualScheduler};
+use kseg_log::{Log, LogConfig, OpenOptions};
 
 pub(crate) const DIR: &str = "/data/t-0";
 /// One day plus 1 ms, enough to pass a delete horizon with the default retention.

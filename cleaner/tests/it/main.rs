@@ -19,7 +19,7 @@ mod simulation;
 mod sweep;
 mod transactions;
 
-use kseg_cleaner::{LogFacts, Rules, Sections, SegmentFacts};
+use kseg_cleaner::internal::{LogFacts, Rules, Sections, SegmentFacts};
 use kseg_format::{Offset, Timestamp};
 
 const HOUR: i64 = 3_600_000;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use kseg_cleaner::{Cleaner, CleanerOptions, Manager, ManagerOptions, Next, NullKey, PartitionState};
+use kseg_cleaner::diagnostics::{Next, PartitionState};
+use kseg_cleaner::{Cleaner, CleanerOptions, Manager, ManagerOptions, NullKey};
 use kseg_format::{BatchOptions, Codec, LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, MemoryBackend, Moment, OpenHow, Watched, write_all};
-use kseg_log::{
-    Clock, Compaction, Log, LogConfig, LogDir, LogDirOptions, LogManager, ManualClock, ManualScheduler,
-    OpenOptions, TopicPartition,
-};
+use kseg_log::cleanup::Compaction;
+use kseg_log::runtime::{Clock, ManualClock, ManualScheduler};
+use kseg_log::{Log, LogConfig, LogDir, LogDirOptions, LogManager, OpenOptions, TopicPartition};
 
 use crate::fixture::{Entry, NOW, batch, kv, tombstone};
 
@@ -74,7 +74,7 @@ impl Pool {
         log
     }
 
-    fn pass(&mut self) -> kseg_cleaner::Pass {
+    fn pass(&mut self) -> kseg_cleaner::diagnostics::Pass {
         self.manager.pass(&mut self.cleaner)
     }
 
@@ -936,7 +936,7 @@ fn the_directory_applies_retention_after_the_threads_stop() {
     assert!(pool.manager.serves(&p(0)));
     drop(threads);
     fill(&log, 4);
-    dir.start_background(&kseg_log::BrokerConfig::default());
+    dir.start_background(&kseg_log::config::BrokerConfig::default());
     pool.scheduler.advance(30_000);
     assert_eq!(log.log_start_offset(), Offset::new(4));
     assert!(dir.warnings()[0].contains("needs a running cleaner"));
@@ -993,8 +993,8 @@ fn cleaning_yields_while_appends_are_slow() {
 fn sealed_segments_are_flushed_before_they_are_compacted() {
     #[derive(Debug)]
     struct Stalled;
-    impl kseg_log::Scheduler for Stalled {
-        fn schedule(&self, _: &'static str, _: u64, _: kseg_log::Task) {}
+    impl kseg_log::runtime::Scheduler for Stalled {
+        fn schedule(&self, _: &'static str, _: u64, _: kseg_log::runtime::Task) {}
     }
     let mut pool = Pool::new();
     let options = OpenOptions {

@@ -1,7 +1,8 @@
 //! Offset map construction, full maps and segment grouping.
 
 use bytes::BytesMut;
-use kseg_cleaner::{Cleaner, CleanerOptions, Dirty, GroupFacts, GroupLimits, group};
+use kseg_cleaner::internal::{GroupFacts, GroupLimits, group};
+use kseg_cleaner::{Cleaner, CleanerOptions, Dirty};
 use kseg_format::{Offset, Timestamp};
 use kseg_io_backends::Backend;
 

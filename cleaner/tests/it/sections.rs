@@ -1,6 +1,6 @@
 //! Where the sections of a log begin and end, and how many bytes they have.
 
-use kseg_cleaner::{Reset, Rules, Sections};
+use kseg_cleaner::internal::{Reset, Rules, Sections};
 use kseg_format::Offset;
 use proptest::prelude::*;
 

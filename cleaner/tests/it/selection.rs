@@ -1,6 +1,6 @@
 //! Which of several logs is cleaned first.
 
-use kseg_cleaner::{Rules, Sections, select};
+use kseg_cleaner::internal::{Rules, Sections, select};
 
 use crate::{HOUR, TestLog, ratio};
 

@@ -14,9 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_cleaner::{Manager, ManagerOptions};
-use kseg_io_backends::env::{self, Mutex, simulation};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::{Mutex, simulation};
 use kseg_io_backends::{Backend, Faulty, Loss, PowerLoss};
-use kseg_log::{Log, LogConfig, LogDir, LogDirOptions, OpenOptions, SystemClock, TopicPartition};
+use kseg_log::runtime::SystemClock;
+use kseg_log::{Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 
 use self::calls::{Caller, Stale};
 use self::model::Model;

@@ -1,7 +1,8 @@
 //! Producers and transactions: what is kept of their batches and markers, and for how long.
 
 use kseg_format::Offset;
-use kseg_log::{Log, OpenOptions, TransactionVersion};
+use kseg_log::broker::TransactionVersion;
+use kseg_log::{Log, OpenOptions};
 
 use crate::fixture::*;
 

@@ -1,10 +1,10 @@
 //! Checks before appending to a data directory.
 
 use kseg_io_backends::{Backend, StdBackend};
-use kseg_log::config::NodeAssignment;
-use kseg_log::file_scan::image::DirSnapshot;
-use kseg_log::own_files::deletion_marker;
-use kseg_log::{ConfigResolver, ConfigSources, TopicPartition};
+use kseg_log::TopicPartition;
+use kseg_log::config::{ConfigResolver, ConfigSources, NodeAssignment};
+use kseg_log::internal::inspect::DirSnapshot;
+use kseg_log::internal::own_files::deletion_marker;
 use kseg_store::TopicConfig;
 
 use super::{AppendArgs, split_partition_path};

@@ -18,11 +18,11 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use kseg_format::{Codec, Offset, Timestamp};
 use kseg_io_backends::BackendSpec;
-use kseg_io_backends::units::{parse_duration_in, parse_size};
-use kseg_log::{
-    BatchWriter, Clock, ConfigSources, DirKind, Log, LogDirOptions, OpenOptions, SystemClock, TopicPartition,
-    WriterOptions, check_topic_name, parse_dir_name,
-};
+use kseg_io_backends::internal::units::{parse_duration_in, parse_size};
+use kseg_log::config::ConfigSources;
+use kseg_log::directory::{DirKind, check_topic_name, parse_dir_name};
+use kseg_log::runtime::{Clock, SystemClock};
+use kseg_log::{BatchWriter, Log, LogDirOptions, OpenOptions, TopicPartition, WriterOptions};
 
 use crate::changes::Change;
 use crate::config::SourceArgs;

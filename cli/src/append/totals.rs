@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use kseg_format::Offset;
-use kseg_log::{AppendInfo, BatchWriter};
+use kseg_log::BatchWriter;
+use kseg_log::append::AppendInfo;
 
 use super::line::LineError;
 use crate::error::{Error, Result};

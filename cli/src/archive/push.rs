@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kseg_archive::{Archive, Error as ArchiveError, PushReport, Pusher};
-use kseg_format::checkpoint_files::HIGH_WATERMARKS;
+use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
 use kseg_format::{Offset, TopicPartition};
-use kseg_io_backends::units::parse_duration;
+use kseg_io_backends::internal::units::parse_duration;
 use kseg_io_backends::{Backend, StdBackend};
-use kseg_log::{CLUSTER_METADATA_TOPIC, ConfigResolver, ConfigSources, OffsetCheckpoint};
-use kseg_store::archive_parts::Directory;
+use kseg_log::config::{ConfigResolver, ConfigSources};
+use kseg_log::directory::{CLUSTER_METADATA_TOPIC, OffsetCheckpoint};
+use kseg_store::internal::Directory;
 
 use super::UrlArg;
 use crate::error::{Error, Result};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kseg_archive::Restore;
-use kseg_io_backends::units::parse_duration;
+use kseg_io_backends::internal::units::parse_duration;
 
 use super::UrlArg;
 use crate::error::{Error, Result, describe_holder};

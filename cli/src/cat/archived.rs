@@ -8,8 +8,8 @@
 
 use std::time::{Duration, Instant};
 
-use kseg_archive::Cursor;
-use kseg_log::{DirKind, parse_dir_name};
+use kseg_archive::internal::Cursor;
+use kseg_log::directory::{DirKind, parse_dir_name};
 
 use super::source::Event;
 use crate::error::{Error, Result};

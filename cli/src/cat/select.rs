@@ -4,7 +4,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::ops::Range;
 
 use kseg_format::{BatchHeader, Offset, Record};
-use kseg_log::ReadWarning;
+use kseg_log::read::ReadWarning;
 
 use super::source::{BatchStream, Event, Input};
 use super::transactions::{Lookahead, Outcome, Transaction, open_before};

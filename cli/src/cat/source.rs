@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use kseg_format::{Offset, Timestamp};
-use kseg_log::{LogReader, ReadEvent, ReadWarning};
+use kseg_log::LogReader;
+use kseg_log::read::{ReadEvent, ReadWarning};
 
 use super::archived::Archived;
 use crate::archive::as_url;

@@ -8,8 +8,9 @@ use std::fs;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
 
-use kseg_format::{BatchHeader, ControlKey, ControlType, Offset, ProducerId, decode_snapshot};
-use kseg_log::ReadWarning;
+use kseg_format::producer_snapshot::decode_snapshot;
+use kseg_format::{BatchHeader, ControlKey, ControlType, Offset, ProducerId};
+use kseg_log::read::ReadWarning;
 
 use super::source::{BatchStream, Event, Input};
 use crate::error::{Error, Result};
@@ -254,7 +255,7 @@ fn snapshot(dir: &Path, start: Offset, end: Offset) -> Option<(Offset, HashMap<P
 #[cfg(test)]
 mod tests {
     use kseg_format::{BatchOptions, EndTransactionMarker, Producer, ProducerEpoch, RecordBatchBuilder};
-    use kseg_log::file_scan::image::Offloaded;
+    use kseg_log::internal::inspect::Offloaded;
 
     use super::*;
 

@@ -9,12 +9,14 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use kseg_cleaner::{Cleaner, Next};
+use kseg_cleaner::Cleaner;
+use kseg_cleaner::diagnostics::Next;
 use kseg_format::Offset;
-use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_io_backends::{Backend, StdBackend};
-use kseg_log::file_scan::image::FolderStamps;
-use kseg_log::{Log, LogDirOptions, OffsetCheckpoint, TopicPartition};
+use kseg_log::directory::OffsetCheckpoint;
+use kseg_log::internal::inspect::FolderStamps;
+use kseg_log::{Log, LogDirOptions, TopicPartition};
 
 use super::output::Output;
 use super::scratch::Scratch;

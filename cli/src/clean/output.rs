@@ -3,7 +3,8 @@
 use std::fmt::Display;
 use std::io::Write as _;
 
-use kseg_cleaner::{Round, RoundReport, Status};
+use kseg_cleaner::Round;
+use kseg_cleaner::diagnostics::{RoundReport, Status};
 use kseg_format::Offset;
 use kseg_log::TopicPartition;
 

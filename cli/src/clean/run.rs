@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kseg_cleaner::{Cleaner, Manager, Status};
+use kseg_cleaner::diagnostics::Status;
+use kseg_cleaner::{Cleaner, Manager};
 use kseg_log::{Log, LogDirOptions, TopicPartition};
 
 use super::output::Output;

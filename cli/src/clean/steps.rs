@@ -1,6 +1,7 @@
 //! The steps that clean one log. `run` executes them on the disk and `plan` executes them on a [`Scratch`] backend.
 
-use kseg_cleaner::{Cleaner, Dirty, Manager, Next, Pace, Round, Status};
+use kseg_cleaner::diagnostics::{Next, Status};
+use kseg_cleaner::{Cleaner, Dirty, Manager, Pace, Round};
 use kseg_format::{Offset, Timestamp};
 use kseg_log::{Log, TopicPartition};
 

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use kseg_cleaner::{Cleaner, Dirty, Manager, Pace, Sections, Throttle};
+use kseg_cleaner::internal::Sections;
+use kseg_cleaner::{Cleaner, Dirty, Manager, Pace, Throttle};
 use kseg_format::{Batches, Offset, Timestamp};
-use kseg_log::{Clock, Isolation, Log, SystemClock};
+use kseg_log::runtime::{Clock, SystemClock};
+use kseg_log::{Isolation, Log};
 
 use super::CleanCommand;
 use super::output::Output;

@@ -2,10 +2,9 @@
 
 use std::io::{ErrorKind, Write};
 
-use kseg_format::{
-    AbortedTransaction, Offset, ProducerEpoch, Sequence, SnapshotEntry, SnapshotError, Timestamp,
-    decode_snapshot,
-};
+use kseg_format::producer_snapshot::{SnapshotEntry, SnapshotError, decode_snapshot};
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{Offset, ProducerEpoch, Sequence, Timestamp};
 
 use super::abort::Abort;
 use super::java;

@@ -5,7 +5,8 @@ use std::io;
 use std::ops::Range;
 
 use kseg_format::Offset;
-use kseg_log::{LogReader, ReadError, ReadEvent, ReadWarning};
+use kseg_log::LogReader;
+use kseg_log::read::{ReadError, ReadEvent, ReadWarning};
 
 use super::pages::{self, Entry, Page, Pages};
 use crate::error::{Error, Result};

@@ -6,10 +6,12 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use kseg_format::checkpoint_files::{HIGH_WATERMARKS, RECOVERY_POINTS};
-use kseg_format::{PartitionMetadata, TopicPartition, Uuid, parse_offsets};
-use kseg_log::verify::{AssignedReplica, NodeAssignment};
-use kseg_log::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
+use kseg_format::checkpoint::checkpoint_files::{HIGH_WATERMARKS, RECOVERY_POINTS};
+use kseg_format::checkpoint::parse_offsets;
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{TopicPartition, Uuid};
+use kseg_log::config::{AssignedReplica, NodeAssignment};
+use kseg_log::directory::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 
 use super::identity::{Dir, Ensemble};
 use super::quorum;

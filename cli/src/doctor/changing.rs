@@ -6,8 +6,9 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
-use kseg_log::verify::{NodeAssignment, Problem};
-use kseg_log::{DirKind, parse_dir_name};
+use kseg_log::config::NodeAssignment;
+use kseg_log::directory::{DirKind, parse_dir_name};
+use kseg_log::verify::Problem;
 
 use super::identity::Ensemble;
 use super::quorum;

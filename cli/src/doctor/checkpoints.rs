@@ -1,6 +1,6 @@
 //! Finds logs that are valid in themselves, but are not the logs that a stopped broker checkpointed.
 
-use kseg_log::ReadEvent;
+use kseg_log::read::ReadEvent;
 
 use super::report::{Kind, Report, Severity};
 use super::survey::Folder;

@@ -2,10 +2,11 @@
 
 use std::convert::Infallible;
 
-use kseg_cleaner::{LogFacts, Rules, Sections};
+use kseg_cleaner::internal::{LogFacts, Rules, Sections};
 use kseg_format::{Offset, Timestamp};
-use kseg_log::cleanup::{RetentionLimit, plan_retention};
-use kseg_log::{LogConfig, ResolvedConfig, SegmentFacts};
+use kseg_log::LogConfig;
+use kseg_log::cleanup::{RetentionLimit, SegmentFacts, plan_retention};
+use kseg_log::config::ResolvedConfig;
 
 use super::report::{Kind, Report, Severity, duration, quote};
 use super::survey::{Folder, Survey, size_of};
@@ -185,7 +186,7 @@ impl Cleanup<'_> {
         let rules = Rules::of(config);
         let has_deadline = rules.max_compaction_lag_ms < i64::MAX;
         let facts: Vec<_> = (sealed.iter().zip(&self.times))
-            .map(|(segment, &time)| kseg_cleaner::SegmentFacts {
+            .map(|(segment, &time)| kseg_cleaner::internal::SegmentFacts {
                 base_offset: segment.base,
                 size: segment.size,
                 largest_timestamp: Timestamp::new(time),

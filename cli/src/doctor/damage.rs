@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use kseg_format::MetaProperties;
+use kseg_format::metadata_files::MetaProperties;
 use kseg_io_backends::{IoError, StdBackend};
-use kseg_log::file_scan::image::Offloaded;
+use kseg_log::directory::DirKind;
+use kseg_log::internal::inspect::Offloaded;
+use kseg_log::read::ReadWarning;
 use kseg_log::verify::{self, Problem, Verifier};
-use kseg_log::{DirKind, ReadWarning};
 use kseg_segment::FileKind;
 
 use super::identity::restore_identity;
@@ -155,7 +156,8 @@ fn sample(
         }
         !fits
     });
-    let names = CHECKPOINTS.into_iter().chain([MetaProperties::FILE_NAME]).chain(kseg_journal::FILE_NAMES);
+    let names =
+        CHECKPOINTS.into_iter().chain([MetaProperties::FILE_NAME]).chain(kseg_journal::internal::FILE_NAMES);
     let mut files: Vec<_> = names.map(|name| target.path().join(name)).collect();
     let mut segments = Vec::new();
     for folder in &folders {

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kseg_format::{CleanShutdown, MetaProperties, NewerFormat, Uuid};
-use kseg_log::ConfigSources;
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
+use kseg_format::{NewerFormat, Uuid};
+use kseg_log::config::ConfigSources;
 
 use super::process::is_locked;
 use super::report::{Kind, Report, Severity, quote};

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use kseg_format::{Offset, ProducerId, Timestamp, decode_snapshot};
+use kseg_format::producer_snapshot::decode_snapshot;
+use kseg_format::{Offset, ProducerId, Timestamp};
 use kseg_segment::FileKind;
 
 use super::headers;

@@ -4,10 +4,12 @@
 
 use std::path::Path;
 
-use kseg_format::{NewerFormat, PartitionMetadata, Uuid};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{NewerFormat, Uuid};
 use kseg_io_backends::StdBackend;
-use kseg_log::verify::NodeAssignment;
-use kseg_log::{Error, parse_dir_name};
+use kseg_log::Error;
+use kseg_log::config::NodeAssignment;
+use kseg_log::directory::parse_dir_name;
 use serde_json::Value;
 
 use super::assignment::{has_segment, topic_id};

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::fs;
 use std::path::Path;
 
-use kseg_log::DirKind;
+use kseg_log::directory::DirKind;
 use rustix::process::{Resource, getrlimit};
 
 use super::GRACE_MS;

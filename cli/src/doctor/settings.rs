@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use kseg_log::BrokerConfig;
+use kseg_log::config::BrokerConfig;
 
 use super::report::{KAFKA, Kind, Report, Severity};
 use crate::node::{Node, is_same};

@@ -1,9 +1,9 @@
 //! Finds what prevents or delays the start of a broker, apart from damaged files.
 
-use kseg_format::CleanShutdown;
+use kseg_format::metadata_files::CleanShutdown;
 use kseg_io_backends::StdBackend;
-use kseg_log::file_scan::has_own_checkpoint;
-use kseg_log::{REMOTE_LOG_INDEX_CACHE, parse_dir_name};
+use kseg_log::directory::{REMOTE_LOG_INDEX_CACHE, parse_dir_name};
+use kseg_log::internal::inspect::has_own_checkpoint;
 
 use super::report::{Kind, Report, Severity, quote};
 use super::survey::{Folder, Survey, size_of, subfolders};

@@ -6,13 +6,16 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use kseg_format::checkpoint_files::{
+use kseg_format::Offset;
+use kseg_format::checkpoint::checkpoint_files::{
     CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
 };
-use kseg_format::{MetaProperties, Offset, PartitionMetadata};
+use kseg_format::metadata_files::{MetaProperties, PartitionMetadata};
 use kseg_io_backends::{Kind, StdBackend};
-use kseg_log::file_scan::image::DirSnapshot;
-use kseg_log::{CLUSTER_METADATA_TOPIC, Clock, ConfigResolver, ConfigSources, DirKind, SystemClock};
+use kseg_log::config::{ConfigResolver, ConfigSources};
+use kseg_log::directory::{CLUSTER_METADATA_TOPIC, DirKind};
+use kseg_log::internal::inspect::DirSnapshot;
+use kseg_log::runtime::{Clock, SystemClock};
 use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
 
 use super::identity::BOOTSTRAP;

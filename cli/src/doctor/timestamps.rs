@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use kseg_format::Offset;
-use kseg_log::ResolvedConfig;
+use kseg_log::config::ResolvedConfig;
 
 use super::headers;
 use super::report::{Kind, Report, Severity};

@@ -5,9 +5,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{CleanShutdown, parse_epochs};
-use kseg_log::DirKind;
+use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::checkpoint::parse_epochs;
+use kseg_format::metadata_files::CleanShutdown;
+use kseg_log::directory::DirKind;
 
 use super::assignment::topic_id;
 use super::report::{Kind, Report, Severity};

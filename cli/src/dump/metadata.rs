@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
-use kseg_format::checkpoint_files::{
+use kseg_format::checkpoint::checkpoint_files::{
     CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
 };
-use kseg_format::{
-    CleanShutdown, MetaProperties, Offset, PartitionMetadata, SnapshotEntry, Timestamp, parse_offsets,
-};
+use kseg_format::checkpoint::parse_offsets;
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties, PartitionMetadata};
+use kseg_format::producer_snapshot::SnapshotEntry;
+use kseg_format::{Offset, Timestamp};
 use kseg_io_backends::StdBackend;
 use kseg_log::verify::{self, single_file};
 

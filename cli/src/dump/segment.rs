@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use kseg_format::{AbortedTransaction, Offset};
+use kseg_format::Offset;
+use kseg_format::transaction_index::AbortedTransaction;
 use kseg_io_backends::StdBackend;
 use kseg_log::verify::Problem;
 use kseg_log::verify::single_file::{self, IndexCheck, Part};

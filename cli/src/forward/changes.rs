@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use kseg_format::Uuid;
 use kseg_io_backends::StdBackend;
-use kseg_log::file_scan::image::JournalIndex;
+use kseg_log::internal::inspect::JournalIndex;
 
 /// The time for which a change is reported. A second write within the same tick does not advance a file's time.
 const SETTLING: Duration = Duration::from_secs(2);
@@ -95,7 +95,7 @@ fn last_segment(folder: &Path) -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use kseg_log::file_scan::image::DirSnapshot;
+    use kseg_log::internal::inspect::DirSnapshot;
     use kseg_store::{Record, Store, TopicConfig};
 
     use super::*;

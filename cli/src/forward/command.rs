@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
-use kseg_forward::source::Source;
+use kseg_forward::internal::Source;
 use kseg_forward::{ErrorKind, Forwarder, Status};
 
 use super::origin::{Local, Remote};

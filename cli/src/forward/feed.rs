@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use kseg_format::{Offset, Record, Uuid};
-use kseg_forward::source::{Fault, Feed};
+use kseg_forward::internal::{Fault, Feed};
 use kseg_io_backends::{Backend, OpenHow, StdBackend};
-use kseg_log::ReadWarning;
-use kseg_log::file_scan::image::{self, BatchRuns, Offloaded, Run};
+use kseg_log::internal::inspect;
+use kseg_log::internal::inspect::{BatchRuns, Offloaded, Run};
+use kseg_log::read::ReadWarning;
 
 use super::changes::{FolderWatch, JournalChanges};
 use crate::cat::source::{BatchStream, Event, Input};
@@ -114,7 +115,7 @@ impl Files {
                 format!("the records are only in the archive {:?}; forward that first", found.archive);
             return Ok(Some((found.start, cause)));
         }
-        let gap = image::gap_at_start(&backend, &self.path).map_err(|error| fault(error.into()))?;
+        let gap = inspect::gap_at_start(&backend, &self.path).map_err(|error| fault(error.into()))?;
         Ok(gap.and_then(|gap| match &gap {
             ReadWarning::MissingSegment { from, .. } => Some((*from, gap.to_string())),
             _ => None,
@@ -182,7 +183,7 @@ impl Files {
     /// Returns the first offset of the next intact batch or segment after the damage at `from`, unless this is an archive.
     fn next_intact(&self, from: Offset) -> Option<Offset> {
         let backend: Arc<dyn Backend> = Arc::new(StdBackend::new());
-        let (_, segments) = image::layout(&backend, &self.path).ok()?;
+        let (_, segments) = inspect::layout(&backend, &self.path).ok()?;
         let segment = segments.into_iter().rfind(|segment| segment.base <= from)?;
         let (file, wanted) = (backend.open(&segment.path, OpenHow::Read).ok()?, from..Offset::new(i64::MAX));
         let mut runs = BatchRuns::seek(&*backend, file, &(segment.base, segment.path), wanted).ok()?;

@@ -8,14 +8,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use kseg_archive::{Archive, ArchivedTopic, Contents};
-use kseg_format::checkpoint_files::HIGH_WATERMARKS;
-use kseg_format::{CleanShutdown, MetaProperties, TopicPartition, Uuid};
-use kseg_forward::source::{Feed, Positions, Source, Topic};
+use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
+use kseg_format::{TopicPartition, Uuid};
+use kseg_forward::internal::{Feed, Positions, Source, Topic};
 use kseg_io_backends::{Backend, StdBackend};
-use kseg_log::config::{ConfigOrigin, NodeAssignment};
-use kseg_log::file_scan::image::DirSnapshot;
-use kseg_log::{ConfigResolver, ConfigSources, LogConfig, OffsetCheckpoint};
-use kseg_store::archive_parts::{Cut, Directory, POSITIONS_TOPIC, Source as _};
+use kseg_log::LogConfig;
+use kseg_log::config::{ConfigOrigin, ConfigResolver, ConfigSources, NodeAssignment};
+use kseg_log::directory::OffsetCheckpoint;
+use kseg_log::internal::inspect::DirSnapshot;
+use kseg_store::internal::{Cut, Directory, POSITIONS_TOPIC, Source as _};
 use kseg_store::{ReadOnlyStore, Store, TopicConfig};
 
 use super::changes::JournalChanges;

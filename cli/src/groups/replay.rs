@@ -7,7 +7,8 @@ use kseg_format::internal_topics::{InternalRecordError, InternalTopic, Value};
 use kseg_format::{
     Batch, DecodeError, EndTransactionMarker, Offset, ProducerId, Record, TopicPartition, Uuid,
 };
-use kseg_log::{LogReader, ReadEvent, ReadWarning};
+use kseg_log::LogReader;
+use kseg_log::read::{ReadEvent, ReadWarning};
 
 use super::roster::Roster;
 use crate::error::{Error, Result, undecoded};

@@ -7,7 +7,7 @@ use clap::{ArgGroup, Args};
 use indicatif::ProgressBar;
 use kseg_format::{Offset, Timestamp, TopicPartition};
 use kseg_io_backends::StdBackend;
-use kseg_log::{ConfigResolver, ConfigSources};
+use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_store::{ReadOnlyPartition, Store};
 
 use super::{GroupsArgs, store};

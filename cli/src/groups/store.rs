@@ -5,10 +5,11 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::{MetaProperties, Offset, TopicPartition};
+use kseg_format::metadata_files::MetaProperties;
+use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::StdBackend;
-use kseg_log::file_scan::image::DirSnapshot;
-use kseg_store::archive_parts::{Directory, POSITIONS_TOPIC, Source as _};
+use kseg_log::internal::inspect::DirSnapshot;
+use kseg_store::internal::{Directory, POSITIONS_TOPIC, Source as _};
 use kseg_store::{ReadOnlyPartition, Store};
 
 use super::replay::Key;

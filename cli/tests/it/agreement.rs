@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kseg_io_backends::StdBackend;
-use kseg_log::file_scan::image::topic_id;
-use kseg_log::own_files::deletion_marker;
+use kseg_log::internal::inspect::topic_id;
+use kseg_log::internal::own_files::deletion_marker;
 use kseg_store::{ErrorKind, Record, Store, TopicConfig};
 use tempfile::TempDir;
 

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use kseg_log::{Clock, SystemClock};
+use kseg_log::runtime::{Clock, SystemClock};
 
 use crate::fixture::{Fixture, assert_has};
 use crate::run::{good, kseg_in, writing};

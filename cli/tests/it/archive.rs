@@ -294,7 +294,7 @@ fn a_signal_ends_a_push_whose_request_hangs() {
 fn a_state_without_a_partition_is_marked_and_needs_no_repair() {
     let (f, url) = pushed();
     f.fill("other-0", 1);
-    let start = format!("d/events-0/{}", kseg_log::own_files::LOG_START);
+    let start = format!("d/events-0/{}", kseg_log::internal::own_files::LOG_START);
     fs::create_dir(f.path(&start)).unwrap();
     f.run(&format!("archive push d {url}"), "", 1);
     let printed = f.run(&format!("archive restore {url} r"), "", 1).err;
@@ -582,7 +582,7 @@ fn append_refuses_a_topic_whose_restore_was_interrupted() {
     let (f, _) = pushed();
     let id = f.read("d/events-0/partition.metadata");
     let id = id.split_whitespace().last().unwrap().parse().unwrap();
-    f.write(&format!("d/{}", kseg_log::own_files::deletion_marker::name("events", id)), "");
+    f.write(&format!("d/{}", kseg_log::internal::own_files::deletion_marker::name("events", id)), "");
     assert_has(&f.run("append d/events-0", "lost\n", 1).err, "was interrupted");
 
     f.ok("topics delete d events --write");

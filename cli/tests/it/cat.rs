@@ -5,9 +5,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::Command;
 use std::process::Stdio;
 
+use kseg_format::producer_snapshot::{SnapshotEntry, encode_snapshot};
 use kseg_format::{
     BatchOptions, EndTransactionMarker, Offset, Producer, ProducerEpoch, ProducerId, RecordBatchBuilder,
-    Sequence, SnapshotEntry, Timestamp, encode_snapshot,
+    Sequence, Timestamp,
 };
 
 use crate::fixture::{Fixture, assert_has};

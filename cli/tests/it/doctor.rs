@@ -10,7 +10,8 @@ use kseg_format::{
     BatchOptions, EndTransactionMarker, Offset, Producer, ProducerEpoch, ProducerId, Sequence, Timestamp,
     testing,
 };
-use kseg_log::{BytesMut, Clock, SystemClock};
+use kseg_log::record::BytesMut;
+use kseg_log::runtime::{Clock, SystemClock};
 use serde_json::Value;
 
 use crate::fixture::{Fixture, assert_has};

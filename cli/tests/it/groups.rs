@@ -162,7 +162,7 @@ fn trim_warns_about_unread_records() {
     let f = OffsetsLog::default().commit("slow", 5, None).commit("fast", 30, None).fixture();
     f.run(
         "append d/t-0 -q --timestamps field --set segment.ms=1",
-        &format!("{}\tx\n", kseg_log::Clock::now_ms(&kseg_log::SystemClock) + 1000),
+        &format!("{}\tx\n", kseg_log::runtime::Clock::now_ms(&kseg_log::runtime::SystemClock) + 1000),
         0,
     );
     for path in ["d", "d/t-0"] {

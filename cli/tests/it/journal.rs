@@ -6,9 +6,9 @@ use std::process::Command;
 use std::sync::Arc;
 
 use kseg_io_backends::StdBackend;
+use kseg_log::runtime::{ManualClock, ManualScheduler};
 use kseg_log::{
-    BatchWriter, Log, LogDir, LogDirOptions, LogManager, ManualClock, ManualScheduler, OpenOptions,
-    TopicPartition, WriterOptions,
+    BatchWriter, Log, LogDir, LogDirOptions, LogManager, OpenOptions, TopicPartition, WriterOptions,
 };
 use kseg_store::Store;
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use bytes::BytesMut;
-use kseg_format::header_positions::{ATTRIBUTES, CRC};
+use kseg_format::internal::header_positions::{ATTRIBUTES, CRC};
 use kseg_format::legacy::{self, LegacyOptions, LegacyRecord};
 use kseg_format::{
     BATCH_OVERHEAD, BatchOptions, Codec, Magic, Offset, RecordBatchBuilder, Timestamp, crc32c_append,

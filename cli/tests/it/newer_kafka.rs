@@ -4,10 +4,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
-use kseg_format::header_positions::{ATTRIBUTES, CRC, MAGIC, RECORDS};
+use kseg_format::internal::header_positions::{ATTRIBUTES, CRC, MAGIC, RECORDS};
 use kseg_format::{BatchOptions, TopicPartition, crc32c_append, testing};
 use kseg_io_backends::StdBackend;
-use kseg_log::{ConfigResolver, ConfigSources};
+use kseg_log::config::{ConfigResolver, ConfigSources};
 
 use crate::fixture::{Fixture, assert_has};
 use crate::kafka_4_4::{SOURCES, node};

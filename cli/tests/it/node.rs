@@ -172,7 +172,8 @@ fn repair_restores_a_lost_topic_id() {
 #[test]
 fn repair_restores_a_lost_directory_id() {
     let identity = |f: &Fixture| {
-        kseg_format::MetaProperties::parse(f.read("disk-b/meta.properties").as_bytes()).unwrap()
+        kseg_format::metadata_files::MetaProperties::parse(f.read("disk-b/meta.properties").as_bytes())
+            .unwrap()
     };
     for (script, code) in
         [("sed -i /directory.id/d disk-b/meta.properties", 0), ("rm disk-b/meta.properties", 1)]

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use kseg_archive::Archive;
 use kseg_io_backends::StdBackend;
-use kseg_log::{Log, ReadEvent, ReadWarning};
+use kseg_log::Log;
+use kseg_log::read::{ReadEvent, ReadWarning};
 use kseg_store::Store;
 use serde_json::json;
 
@@ -171,9 +172,9 @@ fn a_marker_that_cannot_be_checked_counts_as_present() {
     fs::remove_file(&marker).unwrap();
     std::os::unix::fs::symlink(&marker, &marker).unwrap();
     let (backend, folder) = (kseg_io_backends::StdBackend::new(), fixture.path("d/events-0"));
-    assert!(kseg_log::file_scan::image::Offloaded::is_marked(&backend, &folder));
+    assert!(kseg_log::internal::inspect::Offloaded::is_marked(&backend, &folder));
     fs::remove_file(&marker).unwrap();
-    assert!(!kseg_log::file_scan::image::Offloaded::is_marked(&backend, &folder));
+    assert!(!kseg_log::internal::inspect::Offloaded::is_marked(&backend, &folder));
 }
 
 #[test]

@@ -3,7 +3,8 @@
 use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
 
-use kseg_format::{PartitionMetadata, Uuid, testing};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{Uuid, testing};
 
 use crate::fixture::{Fixture, assert_has};
 

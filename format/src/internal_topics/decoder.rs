@@ -5,8 +5,8 @@ use super::schema::{Field, Kind, RecordType, field};
 use super::value::Value;
 use crate::error::{DecodeError, Expected, Found};
 use crate::kraft::wire::Reader;
-use crate::metadata_files::Uuid;
 use crate::record::Header;
+use crate::uuid::Uuid;
 
 /// The limit on values per message. One input byte can decode to a value of several dozen bytes.
 const VALUES_MAX: u32 = 1 << 21;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::schema::Omitted;
-use crate::metadata_files::Uuid;
+use crate::uuid::Uuid;
 
 /// A decoded message or one of its fields.
 #[derive(Clone, PartialEq, Debug)]

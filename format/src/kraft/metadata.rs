@@ -6,7 +6,7 @@
 use super::wire::Reader;
 use crate::error::{DecodeError, Expected, Found};
 use crate::internal_topics::InternalTopic;
-use crate::metadata_files::Uuid;
+use crate::uuid::Uuid;
 
 const FRAME_VERSION: u32 = 1;
 

@@ -2,8 +2,8 @@
 
 use super::{Endpoint, LeaderChange, Voter, Voters};
 use crate::error::{DecodeError, Expected, Found, Place};
-use crate::metadata_files::Uuid;
 use crate::record::Header;
+use crate::uuid::Uuid;
 use crate::varint::{self, VarintFault};
 
 /// A sequential message decoder.

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{SmallFileError, Uuid};
+use super::SmallFileError;
 use crate::checkpoint::{Lines, excerpt};
+use crate::uuid::Uuid;
 
 /// The contents of `meta.properties`, which identifies a data directory and its cluster and node.
 ///
@@ -16,13 +17,13 @@ use crate::checkpoint::{Lines, excerpt};
 /// | `directory.id` | optional | optional; a broker generates it if missing |
 ///
 /// ```
-/// use kseg_format::MetaProperties;
+/// use kseg_format::metadata_files::MetaProperties;
 ///
 /// let properties = MetaProperties::parse(b"version=1\nnode.id=3\ncluster.id=abc\n")?;
 /// assert_eq!((properties.node_id, properties.directory_id), (Some(3), None));
 /// let written = properties.to_bytes("Mon Jan 01 00:00:00 UTC 2024");
 /// assert_eq!(MetaProperties::parse(&written)?, properties);
-/// # Ok::<(), kseg_format::SmallFileError>(())
+/// # Ok::<(), kseg_format::metadata_files::SmallFileError>(())
 /// ```
 #[allow(clippy::exhaustive_structs, reason = "the keys of both versions")]
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,7 +114,7 @@ impl MetaProperties {
 /// wins, and values keep their trailing whitespace. An invalid `\u` escape becomes U+FFFD.
 ///
 /// ```
-/// let properties = kseg_format::parse_properties(b"# comment\nnode.id=1\nlog.dirs : /a,\\\n  /b\nnode.id 2\n");
+/// let properties = kseg_format::metadata_files::parse_properties(b"# comment\nnode.id=1\nlog.dirs : /a,\\\n  /b\nnode.id 2\n");
 /// assert_eq!(properties.len(), 2);
 /// assert_eq!(properties["node.id"], "2");
 /// assert_eq!(properties["log.dirs"], "/a,/b");

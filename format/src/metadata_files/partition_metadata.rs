@@ -1,7 +1,8 @@
 //! `partition.metadata`: which topic a partition directory belongs to.
 
-use super::{SmallFileError, Uuid};
+use super::SmallFileError;
 use crate::checkpoint::{Lines, excerpt};
+use crate::uuid::Uuid;
 
 /// The contents of `partition.metadata`, which stores the topic id of a partition directory.
 ///
@@ -11,7 +12,7 @@ use crate::checkpoint::{Lines, excerpt};
 /// ```
 ///
 /// ```
-/// use kseg_format::PartitionMetadata;
+/// use kseg_format::metadata_files::PartitionMetadata;
 ///
 /// let metadata = PartitionMetadata::parse(b"version: 0\ntopic_id: AAAAAAAAAAAAAAAAAAAAAQ")?;
 /// assert_eq!(metadata, PartitionMetadata::new("AAAAAAAAAAAAAAAAAAAAAQ".parse()?));

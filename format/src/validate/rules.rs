@@ -5,22 +5,8 @@ use super::fault::BatchFault;
 use crate::batch::header::BatchHeader;
 use crate::codec::{Codec, TimestampType};
 use crate::number::{LeaderEpoch, Offset, Timestamp};
+use crate::origin::Origin;
 use crate::records::RecordsSummary;
-
-/// The source of an append, which determines how it is validated.
-#[allow(clippy::exhaustive_enums, reason = "the origins that Kafka's log knows")]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub enum Origin {
-    /// A producer. All checks apply.
-    #[default]
-    Client,
-    /// A group or transaction coordinator, which writes committed offsets or transaction markers.
-    Coordinator,
-    /// Another replica, or recovery.
-    Replication,
-    /// The leader of the metadata quorum.
-    RaftLeader,
-}
 
 /// The compression level for each codec that supports levels.
 #[allow(clippy::exhaustive_structs, reason = "the three topic settings")]

@@ -3,11 +3,11 @@
 use std::error::Error;
 use std::fmt;
 
-use super::rules::Origin;
 use crate::batches::Batches;
 use crate::codec::{Codec, Magic};
 use crate::error::DecodeError;
 use crate::number::{LeaderEpoch, Offset, Timestamp};
+use crate::origin::Origin;
 
 /// Settings for [`scan_append`].
 #[allow(clippy::exhaustive_structs, reason = "constructed by callers")]

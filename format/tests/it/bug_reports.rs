@@ -1,9 +1,9 @@
 //! Cases taken from public bug reports.
 
 use bytes::BytesMut;
+use kseg_format::validate::{LeaderRules, assign_offsets};
 use kseg_format::{
-    Batch, BatchOptions, Batches, Codec, DecodeError, LeaderRules, Offset, RecordBatchBuilder, Timestamp,
-    TimestampType, assign_offsets,
+    Batch, BatchOptions, Batches, Codec, DecodeError, Offset, RecordBatchBuilder, Timestamp, TimestampType,
 };
 
 use crate::support::{around, at, build, codecs, failure, forge, hex, offsets, records, three, timestamps};
@@ -212,7 +212,7 @@ fn other_magics_are_never_read_as_magic_2() {
             "{error}"
         );
         assert!(Batches::new(&bytes).next().unwrap().is_err());
-        assert!(kseg_format::frame(&bytes, bytes.len() as u64).is_err());
+        assert!(kseg_format::framing::frame(&bytes, bytes.len() as u64).is_err());
     }
     for magic in [0, 1] {
         let mut bytes = batch.to_vec();

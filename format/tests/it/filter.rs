@@ -1,11 +1,11 @@
 //! Batch filtering for compaction.
 
 use bytes::BytesMut;
+use kseg_format::filter::{BatchFate, BatchFilter, FilterError, FilterOptions, Filtered, Retention};
 use kseg_format::legacy::{self, LegacyOptions, LegacyRecord};
 use kseg_format::{
-    Batch, BatchFate, BatchFilter, BatchOptions, Batches, Codec, EndTransactionMarker, FilterError,
-    FilterOptions, Filtered, LeaderEpoch, Magic, Offset, Producer, ProducerEpoch, ProducerId, Record,
-    RecordBatchBuilder, Retention, Sequence, Timestamp, TimestampType,
+    Batch, BatchOptions, Batches, Codec, EndTransactionMarker, LeaderEpoch, Magic, Offset, Producer,
+    ProducerEpoch, ProducerId, Record, RecordBatchBuilder, Sequence, Timestamp, TimestampType,
 };
 
 use crate::support::{Owned, at, build, codecs, forge, offsets, records, three, timestamps};

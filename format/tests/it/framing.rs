@@ -1,6 +1,7 @@
 //! Where a batch ends and the next begins.
 
-use kseg_format::{Batch, BatchHeader, BatchOptions, Batches, Framed, Magic, first_batch_size, frame};
+use kseg_format::framing::{Framed, first_batch_size, frame};
+use kseg_format::{Batch, BatchHeader, BatchOptions, Batches, Magic};
 
 use crate::support::{at, forge, three};
 
@@ -215,7 +216,8 @@ fn slices_iterate_like_the_whole_buffer() {
 
 #[test]
 fn no_decoder_returns_a_record_after_a_changed_bit() {
-    use kseg_format::{Batch, BatchOptions, DecodeError, Offset, RecordBatchBuilder, RecordCursor};
+    use kseg_format::internal::RecordCursor;
+    use kseg_format::{Batch, BatchOptions, DecodeError, Offset, RecordBatchBuilder};
 
     let mut builder = RecordBatchBuilder::new(BatchOptions::default());
     let mut bytes = bytes::BytesMut::new();

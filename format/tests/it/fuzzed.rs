@@ -3,12 +3,16 @@
 //! Decoders must not panic, exceed their memory limit or disagree with each other.
 
 use bytes::BytesMut;
+use kseg_format::checkpoint::{parse_epochs, parse_offsets, print_epochs, print_offsets};
+use kseg_format::filter::{BatchFate, BatchFilter, FilterOptions, Retention};
+use kseg_format::framing::{Framed, frame};
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties, PartitionMetadata};
+use kseg_format::producer_snapshot::{decode_snapshot, encode_snapshot};
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::validate::{LeaderRules, ScanRules, assign_offsets, scan_append};
 use kseg_format::{
-    AbortedTransaction, BATCH_OVERHEAD, Batch, BatchFate, BatchFilter, BatchHeader, BatchMut, BatchOptions,
-    Batches, CleanShutdown, Codec, ControlKey, EndTransactionMarker, FilterOptions, Framed, LeaderEpoch,
-    LeaderRules, MetaProperties, Offset, Origin, PartitionMetadata, Record, RecordBatchBuilder, Retention,
-    ScanRules, assign_offsets, decode_snapshot, encode_snapshot, frame, parse_epochs, parse_offsets,
-    print_epochs, print_offsets, scan_append,
+    BATCH_OVERHEAD, Batch, BatchHeader, BatchMut, BatchOptions, Batches, Codec, ControlKey,
+    EndTransactionMarker, LeaderEpoch, Offset, Origin, Record, RecordBatchBuilder,
 };
 
 /// The most that any payload may decompress to; gzip and zstd could make far more of a few bytes.

@@ -1,9 +1,9 @@
 //! Property tests.
 
 use bytes::BytesMut;
+use kseg_format::validate::{LeaderRules, assign_offsets};
 use kseg_format::{
-    Batch, BatchOptions, Codec, ControlType, LeaderRules, Offset, RecordBatchBuilder, Timestamp,
-    TimestampType, assign_offsets, kraft,
+    Batch, BatchOptions, Codec, ControlType, Offset, RecordBatchBuilder, Timestamp, TimestampType, kraft,
 };
 use proptest::collection::vec;
 use proptest::option;

@@ -1,9 +1,10 @@
 //! Tests for `scan_append`.
 
 use bytes::BytesMut;
+use kseg_format::validate::{ScanError, ScanRules, scan_append};
 use kseg_format::{
     BatchMut, BatchOptions, Codec, LeaderEpoch, Offset, Origin, Producer, ProducerEpoch, ProducerId,
-    ScanError, ScanRules, Sequence, Timestamp, scan_append,
+    Sequence, Timestamp,
 };
 
 use crate::support::{at, build, codecs, forge, three};

@@ -2,10 +2,12 @@
 
 use bytes::BytesMut;
 use kseg_format::legacy::{self, LegacyOptions, LegacyRecord};
+use kseg_format::validate::{
+    Assigned, BatchFault, LeaderRules, RecordFaultKind, Rejections, ValidationError, assign_offsets,
+};
 use kseg_format::{
-    Assigned, Batch, BatchFault, BatchOptions, Codec, EndTransactionMarker, LeaderEpoch, LeaderRules, Magic,
-    Offset, Origin, Producer, ProducerEpoch, ProducerId, RecordBatchBuilder, RecordFaultKind, Rejections,
-    Sequence, Timestamp, TimestampType, ValidationError, assign_offsets,
+    Batch, BatchOptions, Codec, EndTransactionMarker, LeaderEpoch, Magic, Offset, Origin, Producer,
+    ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, Timestamp, TimestampType,
 };
 
 use crate::support::{around, build, codecs, forge, hex, offsets, records, three, timestamps};

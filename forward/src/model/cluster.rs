@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use kseg_io_backends::env;
+use kseg_io_backends::internal::env;
 
 use crate::client::{BatchHeader, BatchKind, Config, Isolation, Marker, OpenTransaction};
 use crate::sync::Instant;

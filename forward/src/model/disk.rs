@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::{Faulty, Loss, PowerLoss, env};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::{Faulty, Loss, PowerLoss};
 use kseg_store::Store;
 
 use crate::sync::{Instant, Mutex, rng};

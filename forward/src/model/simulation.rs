@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use kseg_format::crc32c_append;
-use kseg_io_backends::env::simulation;
+use kseg_io_backends::internal::env::simulation;
 use kseg_store::{Durability, Partition, TopicConfig};
 
 use super::cluster::{Cluster, Message, OTHER_PRODUCER, SharedCluster};

@@ -1,7 +1,8 @@
 //! Index tests derived from bugs reported in other storage engines.
 
 use kseg_format::{Offset, Timestamp};
-use kseg_index::{IndexError, MemoryRegion, OffsetIndex, TimeIndex, entries_in};
+use kseg_index::internal::entries_in;
+use kseg_index::{IndexError, MemoryRegion, OffsetIndex, TimeIndex};
 
 use crate::{M, at, offset_index, resized, resized_time, time_index, when};
 

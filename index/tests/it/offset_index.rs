@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use kseg_format::Offset;
-use kseg_index::{IndexError, MemoryRegion, OffsetIndex, Region, entries_in, round_down};
+use kseg_index::internal::{entries_in, round_down};
+use kseg_index::{IndexError, MemoryRegion, OffsetIndex, Region};
 
 use crate::{M, at, offset_index, resized};
 

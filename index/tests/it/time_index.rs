@@ -1,7 +1,8 @@
 //! Tests of the time index.
 
 use kseg_format::{Offset, Timestamp};
-use kseg_index::{IndexError, MemoryRegion, TimeIndex, entries_in, round_down};
+use kseg_index::internal::{entries_in, round_down};
+use kseg_index::{IndexError, MemoryRegion, TimeIndex};
 
 use crate::{M, resized_time, time_index, when};
 

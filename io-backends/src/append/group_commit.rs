@@ -306,10 +306,6 @@ pub struct SyncHandle {
     id: Option<u64>,
 }
 
-/// The former name of [`SyncHandle`].
-#[deprecated(note = "renamed to `SyncHandle`")]
-pub type Durability = SyncHandle;
-
 impl SyncHandle {
     pub(crate) fn new(on: Arc<dyn SyncTarget>, upto: u64) -> Self {
         let cuts = on.state().marks.cuts();

@@ -16,7 +16,7 @@ const PLACE_MASK: u64 = (1 << PLACE_BITS) - 1;
 /// prevent overflow. Dropping the table drops its operations: see [`SlotTable::drain`].
 ///
 /// ```
-/// use kseg_io_backends::SlotTable;
+/// use kseg_io_backends::custom::SlotTable;
 ///
 /// let flying = SlotTable::new(1);
 /// let key = flying.insert(b"owned until then".to_vec()).unwrap();

@@ -125,7 +125,7 @@ impl fmt::Debug for AlignedBuf {
 ///
 /// # Examples
 /// ```
-/// let bytes = kseg_io_backends::aligned_bytes(8192, |buffer| buffer.fill(7));
+/// let bytes = kseg_io_backends::custom::aligned_bytes(8192, |buffer| buffer.fill(7));
 /// assert_eq!((bytes.as_ptr().addr() % 4096, &bytes[..]), (0, &[7; 8192][..]));
 /// ```
 pub fn aligned_bytes(len: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {

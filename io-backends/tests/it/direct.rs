@@ -6,9 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use kseg_io_backends::custom::Space;
+use kseg_io_backends::internal::{as_background, as_deferred};
 use kseg_io_backends::{
-    Advice, Align, Appender, Backend, BackendSpec, FileCaps, Op, OpenHow, RawFile, Reserve, Space, Ticket,
-    Verdict, appender, as_background, as_deferred, open,
+    Advice, Align, Appender, Backend, BackendSpec, FileCaps, Op, OpenHow, RawFile, Reserve, Ticket, Verdict,
+    appender, open,
 };
 
 use crate::fixtures;

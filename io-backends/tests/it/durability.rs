@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::executor::block_on;
+use kseg_io_backends::custom::Completer;
 use kseg_io_backends::{
-    Align, Appender, Backend, Call, Completer, Fault, Faulty, FileCaps, MemoryBackend, Metered, Moment, Op,
-    OpenHow, RawFile, SyncHandle, Ticket, Verdict, Watched, appender,
+    Align, Appender, Backend, Call, Fault, Faulty, FileCaps, MemoryBackend, Metered, Moment, Op, OpenHow,
+    RawFile, SyncHandle, Ticket, Verdict, Watched, appender,
 };
 
 use crate::fixtures;

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_io_backends::{Advice, MapAccess, Op, OpenHow, Verdict, appender, open, unflushed_from};
+use kseg_io_backends::internal::unflushed_from;
+use kseg_io_backends::{Advice, MapAccess, Op, OpenHow, Verdict, appender, open};
 
 use crate::fixtures::{self, Mounted};
 

@@ -4,7 +4,8 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 
-use kseg_io_backends::{Backend, OpenHow, StdBackend, creating_together};
+use kseg_io_backends::internal::creating_together;
+use kseg_io_backends::{Backend, OpenHow, StdBackend};
 
 fn access(path: &Path) -> (u32, u32, u32) {
     let metadata = fs::metadata(path).unwrap();

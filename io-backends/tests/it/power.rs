@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use kseg_io_backends::custom::{AppendPlan, Space};
 use kseg_io_backends::{
-    Align, AppendPlan, Appender, Backend, Call, FileCaps, IoError, Loss, MapAccess, Op, OpenHow, PowerLoss,
-    RawFile, Reserve, Space, Through, Ticket, Verdict, appender, conformance,
+    Align, Appender, Backend, Call, FileCaps, IoError, Loss, MapAccess, Op, OpenHow, PowerLoss, RawFile,
+    Reserve, Through, Ticket, Verdict, appender, conformance,
 };
 
 use crate::sample::{points, some};

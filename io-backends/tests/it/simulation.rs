@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::env::{Mutex, RwLock, on_threads, simulation, sleep};
+use kseg_io_backends::internal::env::{Mutex, RwLock, on_threads, simulation, sleep};
 use kseg_io_backends::{Appender, Backend, Gather, IoError, SyncHandle, flush_all, open_appender};
 
 use crate::machine::{Machine, below, for_each_seed};

@@ -44,7 +44,8 @@ fn the_tails_of_idle_files_are_written_without_a_flush() {
 #[cfg(all(feature = "simulation", feature = "testing"))]
 #[test]
 fn each_append_reaches_the_file_within_100_simulated_ms() {
-    use kseg_io_backends::env::{self, simulation};
+    use kseg_io_backends::internal::env;
+    use kseg_io_backends::internal::env::simulation;
     use kseg_io_backends::{Backend, PowerLoss};
 
     for (spec, pause_ms) in QUEUED.into_iter().flat_map(|spec| [1, 29, 31, 59].map(|pause| (spec, pause))) {
@@ -69,7 +70,7 @@ fn each_append_reaches_the_file_within_100_simulated_ms() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_reader_sees_how_far_a_running_appender_has_flushed() {
-    use kseg_io_backends::unflushed_from;
+    use kseg_io_backends::internal::unflushed_from;
 
     for spec in QUEUED {
         let dir = fixtures::on_disk();

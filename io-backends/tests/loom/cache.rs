@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kseg_io_backends::custom::{Space, page_size};
 use kseg_io_backends::{
-    Align, Appender, Backend, FileCaps, MemoryBackend, Op, OpenHow, RawFile, Space, Ticket, appender, open,
-    page_size,
+    Align, Appender, Backend, FileCaps, MemoryBackend, Op, OpenHow, RawFile, Ticket, appender, open,
 };
 use loom::thread;
 

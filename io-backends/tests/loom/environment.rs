@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::env::atomic::{AtomicU32, Ordering::SeqCst};
-use kseg_io_backends::env::{self, Instant, Mutex, OnceLock, ProcessLocal, RwLock, model};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::atomic::AtomicU32;
+use kseg_io_backends::internal::env::atomic::Ordering::SeqCst;
+use kseg_io_backends::internal::env::{Instant, Mutex, OnceLock, ProcessLocal, RwLock, model};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

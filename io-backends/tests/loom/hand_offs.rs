@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 #[cfg(uring)]
-use kseg_io_backends::BareMailbox;
-use kseg_io_backends::CountedFile;
-use kseg_io_backends::env::model;
+use kseg_io_backends::internal::BareMailbox;
+use kseg_io_backends::internal::CountedFile;
+use kseg_io_backends::internal::env::model;
 
 use crate::environment::outcomes;
 

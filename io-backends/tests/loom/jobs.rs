@@ -4,7 +4,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::env::{self, JoinHandle, model};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::{JoinHandle, model};
 use loom::sync::Mutex;
 use loom::sync::atomic::{AtomicU32, Ordering::SeqCst};
 

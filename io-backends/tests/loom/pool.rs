@@ -6,7 +6,8 @@ mod queue;
 use std::sync::{Arc, LockResult};
 use std::time::Duration;
 
-use kseg_io_backends::env::{self, MutexGuard, OnceLock, model};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::{MutexGuard, OnceLock, model};
 
 use self::queue::Queue;
 use crate::environment::outcomes;

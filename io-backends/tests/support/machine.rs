@@ -3,7 +3,7 @@
 use std::panic::catch_unwind;
 use std::sync::Arc;
 
-use kseg_io_backends::env::{random, simulation, yield_now};
+use kseg_io_backends::internal::env::{random, simulation, yield_now};
 use kseg_io_backends::{Call, Fault, Faulty, Loss, PowerLoss};
 
 use crate::sample::simulation_seeds;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
-use kseg_journal::{Error, FILE_NAMES, Journal};
+use kseg_journal::internal::FILE_NAMES;
+use kseg_journal::{Error, Journal};
 
 use super::{BLOCK, entry, nothing_to_sync, read, root};
 

@@ -12,7 +12,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, Call, Fault, Faulty, IoError, Loss, Moment, PowerLoss, Watched};
-use kseg_journal::{Error, Event, FILE_NAMES, Journal};
+use kseg_journal::internal::FILE_NAMES;
+use kseg_journal::{Error, Event, Journal};
 
 const BLOCK: usize = 4096;
 

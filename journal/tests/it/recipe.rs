@@ -8,7 +8,8 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
-use kseg_journal::{Error, FILE_NAMES, Journal, Journaled, Target, append_to_closed, remove};
+use kseg_journal::internal::{FILE_NAMES, append_to_replayed};
+use kseg_journal::{Error, Journal, Journaled, Target, remove};
 
 use super::{BLOCK, entry, nothing_to_sync, read, root};
 
@@ -182,23 +183,21 @@ fn recycling_frees_every_entry_before_a_refused_one() {
 fn a_live_journal_excludes_other_writers() {
     let (disk, journal) = full(0);
     assert_eq!(remove(&*disk, root()).unwrap_err().kind(), ErrorKind::WouldBlock);
-    assert_eq!(append_to_closed(&*disk, root(), &entry(0)).unwrap_err().kind(), ErrorKind::WouldBlock);
     assert_eq!(accounts::open(disk.clone(), root(), SIZE).err().unwrap().kind(), ErrorKind::WouldBlock);
 
     journal.close();
-    assert!(append_to_closed(&*disk, root(), &entry(10)).unwrap());
+    assert!(append_to_replayed(&*disk, root(), &entry(10)).unwrap());
     assert_eq!(read(&*disk).0, [2, 4, 6, 8, 10]);
 }
 
 #[test]
-fn a_damaged_journal_is_neither_extended_nor_applied() {
+fn a_damaged_journal_is_not_applied() {
     let (disk, _) = full(0);
     let path = root().join(FILE_NAMES[1]);
     let mut bytes = disk.names().read(&path, 1 << 20).unwrap().unwrap();
     bytes[BLOCK..2 * BLOCK].fill(0);
     disk.names().write(&path, &bytes, true).unwrap();
 
-    assert!(!append_to_closed(&*disk, root(), &entry(10)).unwrap());
     assert_eq!(accounts::open(disk.clone(), root(), SIZE).err().unwrap().kind(), ErrorKind::InvalidData);
     assert_eq!(disk.names().read(&root().join("ann"), 8).unwrap(), Some(vec![]));
 }

@@ -10,9 +10,11 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kseg_io_backends::env::{self, simulation};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::simulation;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, IoError, Loss, Metered, PowerLoss};
-use kseg_journal::{Error, Event, FILE_NAMES, Follower, Journal, Journaled, Location, Mark, Target};
+use kseg_journal::internal::FILE_NAMES;
+use kseg_journal::{Error, Event, Follower, Journal, Journaled, Location, Mark, Target};
 
 use crate::sample::{random_seed, simulation_seeds};
 use crate::{BLOCK, root};
@@ -187,13 +189,7 @@ impl World {
 
         match (below(32), caller.journal.clone()) {
             (0, _) => self.free(|| kseg_journal::remove(&*self.backend, root())),
-            (1..=2, _) => {
-                self.counters.apply(&entry).unwrap();
-                if let Ok(is_added) = kseg_journal::append_to_closed(&*self.backend, root(), &entry) {
-                    self.note(caller, if is_added { Ok(()) } else { Err(Error::Full) });
-                }
-            }
-            (3..=4, _) => self.read(caller),
+            (1..=4, _) => self.read(caller),
             (5..=7, _) | (_, None) => {
                 if below(4) > 0 {
                     self.free(|| kseg_journal::remove(&*self.backend, root()));
@@ -265,7 +261,7 @@ impl World {
     fn read(&self, caller: &mut Caller) {
         let backend = &*self.backend;
         let _ = kseg_journal::exists(backend, root());
-        let _ = kseg_journal::unsynced_ranges(backend, &root().join(FILE_NAMES[caller.key]));
+        let _ = kseg_journal::internal::unsynced_ranges(backend, &root().join(FILE_NAMES[caller.key]));
         let _ = kseg_journal::replay_with_losses(backend, root(), |_| Ok::<_, IoError>(()));
         let _ = caller.mark.map(|mark| mark.find_lost_file(backend, root()));
         let _ = caller.follower.poll(backend, root(), |entry, at| caller.seen.push((entry.to_vec(), at)));

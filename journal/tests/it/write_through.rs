@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kseg_io_backends::{AppendPlan, Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
+use kseg_io_backends::custom::AppendPlan;
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_journal::{Error, Journal};
 
 use super::{BLOCK, entry, nothing_to_sync, read, root};

@@ -31,7 +31,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use kseg_format::Offset;
-use kseg_io_backends::{Backend, IoError, Verdict, as_foreground};
+use kseg_io_backends::internal::as_foreground;
+use kseg_io_backends::{Backend, IoError, Verdict};
 use kseg_journal::Journal;
 
 use self::checkpoint::{Deletions, Scope};

@@ -90,7 +90,7 @@ pub trait StoreDir {
     /// Returns whether `path` is a cleanly closed store with saved defaults, whose topics are opened when they are used.
     fn is_large_closed_store(backend: &dyn Backend, snapshot: &DirSnapshot) -> bool;
 
-    /// Removes the deleted files that a scheduler [holds](crate::Scheduler::holds_removals). Returns whether any were removed.
+    /// Removes the deleted files that a scheduler [holds](crate::runtime::Scheduler::holds_removals). Returns whether any were removed.
     fn remove_deleted_files(&self) -> bool;
 
     /// Works like [`remove_deleted_files`](Self::remove_deleted_files) for the folders whose names `select` accepts.

@@ -1,6 +1,7 @@
 //! The error codes of Kafka's protocol.
 
-use kseg_format::{DecodeError, ValidationError};
+use kseg_format::DecodeError;
+use kseg_format::validate::ValidationError;
 
 use super::Error;
 

@@ -23,7 +23,8 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use kseg_format::{CleanShutdown, MetaProperties, Offset, TopicPartition};
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
+use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Backend, OpenHow};
 use kseg_segment::BatchReader;
 

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use kseg_format::checkpoint_files::{LEADER_EPOCHS, RECOVERY_POINTS};
-use kseg_format::{MetaProperties, PartitionMetadata};
+use kseg_format::checkpoint::checkpoint_files::{LEADER_EPOCHS, RECOVERY_POINTS};
+use kseg_format::metadata_files::{MetaProperties, PartitionMetadata};
 use kseg_io_backends::Backend;
 
 use crate::own_files::{ROLLING_CHECKPOINT, STATE, TOPICS};

@@ -1,8 +1,4 @@
-//! Log and data directory configuration, using Kafka's keys.
-//!
-//! [`LogConfig`] holds a topic's keys and [`BrokerConfig`] a broker's. Each field is named after its key, with underscores
-//! for dots. [`LogConfig::validate`] checks ranges and cross-key rules, including for values set in code.
-//! [`ConfigResolver`] determines the configuration of the topics in an existing directory.
+//! [`LogConfig`], and the other settings of topics and data directories.
 
 mod broker;
 mod cluster;
@@ -25,7 +21,6 @@ mod value;
 
 use kseg_format::TimestampType;
 
-pub use crate::error::ConfigError;
 pub use broker::BrokerConfig;
 pub use cluster::{AssignedReplica, ClusterMetadata, NodeAssignment};
 pub(crate) use extra_keys::RECORD_SIZE_MAX;
@@ -39,6 +34,7 @@ pub use value::{CleanupPolicy, CompressionType, ThrottledReplicas};
 
 use value::Value;
 
+use crate::error::ConfigError;
 use crate::order;
 
 /// The topic-level configuration of a log.

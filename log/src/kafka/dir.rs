@@ -60,7 +60,9 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::{CheckpointError, CleanShutdown, MetaProperties, TopicPartition};
+use kseg_format::TopicPartition;
+use kseg_format::checkpoint::CheckpointError;
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
 use kseg_io_backends::DirAnchor;
 
 use self::checkpoints::{CheckpointedOffsets, Checkpoints};

@@ -6,7 +6,8 @@
 //!
 //! Source: Kafka `LeaderEpochFileCache`.
 
-use kseg_format::{EpochEntry, LeaderEpoch, Offset};
+use kseg_format::checkpoint::EpochEntry;
+use kseg_format::{LeaderEpoch, Offset};
 
 /// The largest number of leader elections that is believed to have happened without a checkpoint entry.
 pub(crate) const EPOCH_JUMP_MAX: i32 = 10_000;

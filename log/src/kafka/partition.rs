@@ -573,13 +573,6 @@ impl Log {
         self.inner.background_errors.last()
     }
 
-    /// The former name of [`last_background_error`](Self::last_background_error).
-    #[deprecated(note = "renamed to `last_background_error`")]
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
-    pub fn last_trouble(&self) -> Option<BackgroundError> {
-        self.last_background_error()
-    }
-
     /// Returns the current configuration.
     pub fn config(&self) -> Arc<LogConfig> {
         self.inner.config()

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use kseg_format::{Batches, Offset, OwnedRecord, Record, Timestamp};
-use kseg_io_backends::as_deferred;
+use kseg_io_backends::internal::as_deferred;
 use kseg_segment::{FileKind, Suffix, file_name};
 
 pub use self::buffer::RecordBuffer;

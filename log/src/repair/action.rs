@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, write_all};
 use kseg_segment::{FileKind, Headers};
 

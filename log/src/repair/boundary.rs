@@ -6,7 +6,8 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use kseg_format::{BATCH_OVERHEAD, BatchHeader, Offset, encode_snapshot};
+use kseg_format::producer_snapshot::encode_snapshot;
+use kseg_format::{BATCH_OVERHEAD, BatchHeader, Offset};
 use kseg_io_backends::{Backend, OpenHow};
 use kseg_segment::{FileKind, Headers, Suffix, file_name};
 

@@ -5,10 +5,12 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{
-    MetaProperties, NewerFormat, Offset, PartitionMetadata, TopicPartition, Uuid, print_offsets,
+use kseg_format::checkpoint::checkpoint_files::{
+    CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS,
 };
+use kseg_format::checkpoint::print_offsets;
+use kseg_format::metadata_files::{MetaProperties, PartitionMetadata};
+use kseg_format::{NewerFormat, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Overlay};
 use kseg_segment::FileKind;
 
@@ -142,7 +144,7 @@ impl Repair {
         if !self.dry_run && snapshot.stored.manifest.is_store {
             for dir in scope.partitions.iter().map(|(dir, ..)| dir).chain([&scope.root]) {
                 // The plan reports a file that stays unreadable.
-                let _ = kseg_segment::finish_evictions(&*self.backend, dir);
+                let _ = kseg_segment::internal::finish_evictions(&*self.backend, dir);
             }
         }
 

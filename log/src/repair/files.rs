@@ -5,7 +5,9 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use kseg_format::{Batch, BatchHeader, EpochEntry, Offset, SnapshotEntry, TopicPartition, decode_snapshot};
+use kseg_format::checkpoint::EpochEntry;
+use kseg_format::producer_snapshot::{SnapshotEntry, decode_snapshot};
+use kseg_format::{Batch, BatchHeader, Offset, TopicPartition};
 use kseg_io_backends::{Backend, Held, Kind, OpenHow};
 use kseg_segment::{BatchReader, FileKind, Suffix, file_name, parse_file_name};
 

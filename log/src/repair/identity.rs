@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kseg_format::{MetaProperties, PartitionMetadata, Uuid};
+use kseg_format::Uuid;
+use kseg_format::metadata_files::{MetaProperties, PartitionMetadata};
 use kseg_io_backends::Backend;
 
 use super::directory::Repair;

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::LOG_STARTS;
+use kseg_format::checkpoint::checkpoint_files::LOG_STARTS;
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
 

@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid};
+use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Entry};
 
 use super::action::Action;

@@ -12,7 +12,7 @@ use kseg_segment::{FileKind, Suffix, file_name};
 
 use crate::error::Result;
 use crate::formats::manifest::SegmentClaim;
-use crate::inspect::read_only::file_scan::image::find_batch;
+use crate::inspect::read_only::image::find_batch;
 use crate::verify::walk::{Item, Walk};
 
 /// The folder of a store's partition.

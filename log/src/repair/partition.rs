@@ -5,9 +5,11 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
-use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{AbortedTransaction, EpochEntry, LeaderEpoch, Offset, print_epochs};
-use kseg_io_backends::SlotFile;
+use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::checkpoint::{EpochEntry, print_epochs};
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{LeaderEpoch, Offset};
+use kseg_io_backends::internal::SlotFile;
 use kseg_segment::{FileKind, parse_file_name};
 
 use super::action::Save;

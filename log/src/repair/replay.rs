@@ -11,10 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::BytesMut;
+use kseg_format::checkpoint::EpochEntry;
+use kseg_format::producer_snapshot::{SnapshotEntry, encode_snapshot};
+use kseg_format::transaction_index::AbortedTransaction;
 use kseg_format::{
-    AbortedTransaction, Batch, BatchOptions, Batches, ControlType, EncodeError, EndTransactionMarker,
-    EpochEntry, LeaderEpoch, Offset, ProducerEpoch, ProducerId, RecordBatchBuilder, SnapshotEntry, Timestamp,
-    encode_snapshot,
+    Batch, BatchOptions, Batches, ControlType, EncodeError, EndTransactionMarker, LeaderEpoch, Offset,
+    ProducerEpoch, ProducerId, RecordBatchBuilder, Timestamp,
 };
 use kseg_segment::FileKind;
 

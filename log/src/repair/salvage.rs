@@ -1,7 +1,7 @@
 //! Evidence from damaged bytes.
 
 use bytes::BytesMut;
-use kseg_format::header_positions::{
+use kseg_format::internal::header_positions::{
     ATTRIBUTES, BASE_SEQUENCE, BASE_TIMESTAMP, CRC, LAST_OFFSET_DELTA, LENGTH, MAX_TIMESTAMP, PRODUCER_ID,
     RECORDS_COUNT,
 };
@@ -13,7 +13,7 @@ use kseg_format::{
 use super::survey::Hole;
 use crate::error::Result;
 use crate::inspect::read_only::file::{BufferedFile, field};
-use crate::inspect::read_only::file_scan::DECOMPRESSED_MAX;
+use crate::kafka::partition::read::DECOMPRESSED_MAX;
 use crate::kafka::producer::ProducerEntry;
 use crate::verify::walk::reframe::set_frame;
 
@@ -65,7 +65,7 @@ pub(super) fn positions(file: &mut BufferedFile, hole: &Hole) -> Result<Option<B
 
     let checksum = crc32c::crc32c(&bytes[ATTRIBUTES..]);
     let difference = checksum ^ u32::from_be_bytes(field(&bytes, CRC));
-    match kseg_journal::changed_bit(difference, (bytes.len() - ATTRIBUTES) as u64) {
+    match kseg_journal::internal::changed_bit(difference, (bytes.len() - ATTRIBUTES) as u64) {
         Some(bit) => bytes[ATTRIBUTES + bit as usize / 8] ^= 1 << (bit % 8),
         None if difference.is_power_of_two() => {
             bytes[CRC..ATTRIBUTES].copy_from_slice(&checksum.to_be_bytes())

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use kseg_format::{BatchHeader, ControlType, EpochEntry, LOG_OVERHEAD, Offset, ProducerId};
+use kseg_format::checkpoint::EpochEntry;
+use kseg_format::{BatchHeader, ControlType, LOG_OVERHEAD, Offset, ProducerId};
 use kseg_segment::FileKind;
 
 use super::files::Files;

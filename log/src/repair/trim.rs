@@ -5,8 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS};
-use kseg_format::{Batch, Offset, Timestamp, TopicPartition, print_epochs};
+use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS};
+use kseg_format::checkpoint::print_epochs;
+use kseg_format::{Batch, Offset, Timestamp, TopicPartition};
 use kseg_io_backends::Backend;
 use kseg_segment::FileKind;
 

@@ -7,7 +7,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::{DirAnchor, Timers};
+use kseg_io_backends::DirAnchor;
+use kseg_io_backends::internal::Timers;
 use tracing::warn;
 
 use crate::runtime::clock::{Clock, ManualClock};

@@ -10,8 +10,11 @@
 
 use std::ffi::OsString;
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{Offset, PartitionMetadata, TopicPartition};
+use kseg_format::checkpoint::checkpoint_files::{
+    CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS,
+};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{Offset, TopicPartition};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::problem::Problem;

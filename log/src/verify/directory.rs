@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kseg_format::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
 

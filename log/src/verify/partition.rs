@@ -4,8 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{EpochEntry, Offset, SnapshotEntry, TopicPartition, decode_snapshot};
+use kseg_format::checkpoint::EpochEntry;
+use kseg_format::checkpoint::checkpoint_files::{
+    CLEANER_OFFSETS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
+};
+use kseg_format::producer_snapshot::{SnapshotEntry, decode_snapshot};
+use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Backend, Kind};
 use kseg_segment::{FileKind, RollingLog, Suffix, file_name, parse_file_name};
 

@@ -12,7 +12,7 @@ use super::problem::Problem;
 use super::report::{Finding, Report};
 use super::walk::{Item, Walk};
 use crate::inspect::read_only::file::BufferedFile;
-use crate::inspect::read_only::file_scan::image::find_batch;
+use crate::inspect::read_only::image::find_batch;
 
 /// The number of digits in the name of a segment.
 const DIGITS: usize = 20;

@@ -3,8 +3,9 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{Batch, BatchHeader, ControlKey, ControlType, EpochEntry, Offset, Timestamp};
+use kseg_format::checkpoint::EpochEntry;
+use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::{Batch, BatchHeader, ControlKey, ControlType, Offset, Timestamp};
 use kseg_io_backends::Backend;
 use kseg_segment::FileKind;
 

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use kseg_format::{
-    CheckpointError, EpochEntry, Offset, PartitionMetadata, SmallFileError, SnapshotEntry, decode_snapshot,
-    parse_epochs,
-};
+use kseg_format::Offset;
+use kseg_format::checkpoint::{CheckpointError, EpochEntry, parse_epochs};
+use kseg_format::metadata_files::{PartitionMetadata, SmallFileError};
+use kseg_format::producer_snapshot::{SnapshotEntry, decode_snapshot};
 use kseg_io_backends::Backend;
 
 use super::problem::Problem;

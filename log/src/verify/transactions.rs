@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
-use kseg_format::{AbortedTransaction, BatchHeader, ControlType, ProducerId, SnapshotEntry};
+use kseg_format::producer_snapshot::SnapshotEntry;
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{BatchHeader, ControlType, ProducerId};
 
 use super::entries::{Entries, Entry};
 use super::problem::Problem;

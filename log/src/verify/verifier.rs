@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
-use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{CleanShutdown, MetaProperties, PartitionMetadata, parse_offsets};
+use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::checkpoint::parse_offsets;
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties, PartitionMetadata};
 use kseg_io_backends::{Backend, Entry, IoError, Kind};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
@@ -19,7 +20,7 @@ use super::side_files::{self};
 use super::{journal, manifest};
 use crate::embedded::partition::restore::PENDING_FILE;
 use crate::inspect::read_only::file::BufferedFile;
-use crate::inspect::read_only::file_scan::is_redpanda_name;
+use crate::inspect::read_only::layout::is_redpanda_name;
 use crate::inspect::read_only::lone::has_own_checkpoint;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::inspect::read_only::snapshot::{FolderState, LOADS, Stamp};
@@ -125,7 +126,7 @@ impl<'a> Verifier<'a> {
                 journal::backlog(backend, &dir, &mut report);
             }
             (_, PENDING_FILE) => journal::backlog(backend, &parent(path), &mut report),
-            _ if kseg_journal::FILE_NAMES.contains(&name) => {
+            _ if kseg_journal::internal::FILE_NAMES.contains(&name) => {
                 let root = parent(path);
                 journal::damage(backend, &root, &mut report);
                 for entry in backend.names().list(&root)?.iter().filter(|entry| entry.kind == Kind::Dir) {

@@ -7,10 +7,10 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use kseg_format::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::checkpoint::EpochEntry;
+use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{
-    Batch, BatchHeader, ControlKey, ControlType, DecodeError, EpochEntry, LeaderEpoch, NewerFormat, Offset,
-    Record,
+    Batch, BatchHeader, ControlKey, ControlType, DecodeError, LeaderEpoch, NewerFormat, Offset, Record,
 };
 use kseg_io_backends::{Backend, IoError};
 

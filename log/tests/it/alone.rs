@@ -140,7 +140,7 @@ fn an_append_during_an_exact_truncation_is_refused() {
     static LOG: OnceLock<Weak<Log>> = OnceLock::new();
     static RACED: OnceLock<kseg_log::Result<()>> = OnceLock::new();
     let disk: Arc<dyn Backend> = Arc::new(Faulty::with_rule(memory(), |call, path, _| {
-        if call == Call::Replace && path.ends_with(kseg_log::own_files::PENDING) {
+        if call == Call::Replace && path.ends_with(kseg_log::internal::own_files::PENDING) {
             let log = LOG.get()?.upgrade()?;
             RACED.get_or_init(|| std::thread::spawn(move || append(&log)).join().unwrap());
         }

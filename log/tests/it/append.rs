@@ -2,11 +2,12 @@ use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
 use kseg_format::legacy::{self, LegacyOptions, LegacyRecord};
+use kseg_format::validate::ValidationError;
 use kseg_format::{
-    BatchOptions, Batches, Codec, LeaderEpoch, Magic, Offset, Origin, RecordBatchBuilder, Timestamp,
-    ValidationError, testing,
+    BatchOptions, Batches, Codec, LeaderEpoch, Magic, Offset, Origin, RecordBatchBuilder, Timestamp, testing,
 };
-use kseg_log::{Error, Log, Observer, OpenOptions};
+use kseg_log::broker::Observer;
+use kseg_log::{Error, Log, OpenOptions};
 
 use crate::support::*;
 

@@ -12,9 +12,8 @@ use kseg_format::{LeaderEpoch, Offset, Origin, Timestamp};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, PowerLoss, Watched};
 use kseg_log::append::WriterOptions;
 use kseg_log::config::BrokerConfig;
-use kseg_log::{
-    BatchWriter, Isolation, Log, LogDir, LogDirOptions, OpenOptions, Scheduler, Task, TopicPartition,
-};
+use kseg_log::runtime::{Scheduler, Task};
+use kseg_log::{BatchWriter, Isolation, Log, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 
 use crate::support::*;
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Call, Fault, Faulty, Moment, Watched};
-use kseg_log::{
-    Error, Isolation, LoadOptions, Log, LogDir, LogDirOptions, LogManager, Scheduler, Task, TopicPartition,
-};
+use kseg_log::directory::LoadOptions;
+use kseg_log::runtime::{Scheduler, Task};
+use kseg_log::{Error, Isolation, Log, LogDir, LogDirOptions, LogManager, TopicPartition};
 
 use crate::real_files;
 use crate::support::*;

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use kseg_format::{LeaderEpoch, Offset, Origin, Timestamp};
 use kseg_io_backends::{Backend, Call, Moment, Watched};
-use kseg_log::{Isolation, Log, LogDir, LogDirOptions, ThreadScheduler, TimestampQuery, TopicPartition};
+use kseg_log::read::TimestampQuery;
+use kseg_log::runtime::ThreadScheduler;
+use kseg_log::{Isolation, Log, LogDir, LogDirOptions, TopicPartition};
 
 use crate::backends;
 use crate::own_process::passed_in_own_process;
@@ -378,7 +380,7 @@ fn concurrent_operations_do_not_deadlock() {
                     });
                     run(5, &|_, log| log.flush(false).expect("a flush"));
                     run(6, &|_, log| {
-                        let version = kseg_log::TransactionVersion::V0;
+                        let version = kseg_log::broker::TransactionVersion::V0;
                         let (_, handle) = log
                             .append_as_leader_durable(
                                 batch(1, 1, 300),

@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::{Offset, PartitionMetadata, Uuid};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{Offset, Uuid};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_log::LogDir;
 

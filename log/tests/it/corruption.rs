@@ -2,7 +2,9 @@
 //! checkpoints of another log. No acknowledged record is lost, no offset is reused, and repairs are reported.
 
 use kseg_format::{LeaderEpoch, Offset, Origin, Timestamp};
-use kseg_log::{CutReason, Isolation, Log, TimestampQuery};
+use kseg_log::diagnostics::CutReason;
+use kseg_log::read::TimestampQuery;
+use kseg_log::{Isolation, Log};
 
 use crate::support::*;
 

@@ -4,9 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kseg_format::{LeaderEpoch, MetaProperties, Offset, Origin, PartitionMetadata, Uuid};
+use kseg_format::metadata_files::{MetaProperties, PartitionMetadata};
+use kseg_format::{LeaderEpoch, Offset, Origin, Uuid};
 use kseg_io_backends::{Call, Fault, Faulty};
-use kseg_log::{BrokerConfig, LoadOptions, LogDir, LogManager, TopicPartition};
+use kseg_log::config::BrokerConfig;
+use kseg_log::directory::LoadOptions;
+use kseg_log::{LogDir, LogManager, TopicPartition};
 
 use crate::support::*;
 

@@ -13,10 +13,9 @@ use futures::executor::block_on;
 use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, Moment, PowerLoss, Watched};
 use kseg_log::append::FlushHandle;
-use kseg_log::{
-    BatchWriter, Error, Log, LogDir, LogDirOptions, OpenOptions, ThreadScheduler, TopicPartition,
-    TransactionVersion, WriterOptions,
-};
+use kseg_log::broker::TransactionVersion;
+use kseg_log::runtime::ThreadScheduler;
+use kseg_log::{BatchWriter, Error, Log, LogDir, LogDirOptions, OpenOptions, TopicPartition, WriterOptions};
 
 use crate::backends;
 use crate::support::*;
@@ -76,8 +75,8 @@ fn handle_syncs_rolled_segments_and_their_directory() {
             f.write_str("Never")
         }
     }
-    impl kseg_log::Scheduler for Never {
-        fn schedule(&self, _: &'static str, _: u64, _: kseg_log::Task) {}
+    impl kseg_log::runtime::Scheduler for Never {
+        fn schedule(&self, _: &'static str, _: u64, _: kseg_log::runtime::Task) {}
     }
     let options = OpenOptions { scheduler: Arc::new(Never), ..bench.options() };
     let log = Log::open_replica(Path::new(DIR), options).expect("a log");

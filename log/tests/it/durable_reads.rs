@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use kseg_io_backends::{Call, Fault, Faulty, Loss, PowerLoss};
-use kseg_log::{Log, LogReader, ReadError, ReadEvent};
+use kseg_log::read::{ReadError, ReadEvent};
+use kseg_log::{Log, LogReader};
 
 use crate::support::*;
 

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Metered};
-use kseg_log::{Isolation, Log, LogDir, LogDirOptions, OpenOptions, TimestampQuery, TopicPartition};
+use kseg_log::read::TimestampQuery;
+use kseg_log::{Isolation, Log, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 
 use crate::backends;
 use crate::own_process::passed_in_own_process;
@@ -23,7 +24,7 @@ fn descriptors(dir: &Path) -> usize {
         .count()
 }
 
-fn append(log: &Log, size: usize) -> kseg_log::Result<kseg_log::AppendInfo> {
+fn append(log: &Log, size: usize) -> kseg_log::Result<kseg_log::append::AppendInfo> {
     log.append_as_leader(batch(1, 1, size), LeaderEpoch::new(0), Origin::Client)
 }
 

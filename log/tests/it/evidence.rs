@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use kseg_format::Offset;
 use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss};
+use kseg_log::internal::store::StoreDir;
 use kseg_log::repair::{Repair, StepKind};
-use kseg_log::store_api::StoreDir;
 use kseg_log::{BatchWriter, Error, Isolation, Log, LogDir, LogManager, OpenOptions, Result};
 
 use crate::support::*;

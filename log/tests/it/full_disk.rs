@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use kseg_format::{LeaderEpoch, Offset, Origin, Uuid};
 use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Loss, PowerLoss, Verdict};
 use kseg_log::config::BrokerConfig;
-use kseg_log::store_api::ErrorClass;
+use kseg_log::internal::store::ErrorClass;
 use kseg_log::{BatchWriter, Log, LogDir, LogDirOptions, OpenOptions, Result, TopicPartition};
 use kseg_segment::{Replacement, RollingLog, SegmentConfig};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_log::internal::store::StoreDir;
 use kseg_log::repair::Repair;
-use kseg_log::store_api::StoreDir;
 use kseg_log::{Isolation, Log, LogDir, LogDirOptions, OpenOptions, Result};
 
 const ROOT: &str = "/data";

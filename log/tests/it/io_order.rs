@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use kseg_format::{LeaderEpoch, Offset, Timestamp};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
-use kseg_log::{LogDir, LogDirOptions, TimestampQuery, TopicPartition};
+use kseg_log::read::TimestampQuery;
+use kseg_log::{LogDir, LogDirOptions, TopicPartition};
 
 use crate::support::*;
 

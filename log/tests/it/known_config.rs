@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use kseg_format::{PartitionMetadata, Uuid, testing};
-use kseg_log::{
-    BrokerConfig, CleanupPolicy, ConfigOrigin, ConfigResolver, ConfigSources, LoadOptions, Log, LogDir,
-    LogDirOptions, LogManager, TopicPartition,
-};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{Uuid, testing};
+use kseg_log::config::{BrokerConfig, CleanupPolicy, ConfigOrigin, ConfigResolver, ConfigSources};
+use kseg_log::directory::LoadOptions;
+use kseg_log::{Log, LogDir, LogDirOptions, LogManager, TopicPartition};
 
 use crate::support::*;
 

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex};
 
 use kseg_format::Offset;
 use kseg_io_backends::{Backend, Call, Loss, Moment, PowerLoss, Watched};
-use kseg_log::{Log, OpenOptions, Result, Scheduler, Task};
+use kseg_log::runtime::{Scheduler, Task};
+use kseg_log::{Log, OpenOptions, Result};
 
 use crate::support::*;
 

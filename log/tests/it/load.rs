@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex};
 
 use kseg_format::{Codec, LeaderEpoch, Magic, Offset, Origin, Timestamp};
 use kseg_io_backends::{Backend, Call, Moment, Watched};
-use kseg_log::{Log, TimestampQuery};
+use kseg_log::Log;
+use kseg_log::read::TimestampQuery;
 
 use crate::support::*;
 

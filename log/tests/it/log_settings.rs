@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use kseg_io_backends::{Call, Fault, Faulty, Loss, PowerLoss};
-use kseg_log::own_files::SETTINGS;
+use kseg_log::config::{CleanupPolicy, ConfigOrigin};
+use kseg_log::internal::own_files::SETTINGS;
 use kseg_log::repair::Repair;
 use kseg_log::verify::Verifier;
-use kseg_log::{CleanupPolicy, ConfigOrigin, Error, Log, LogConfig, LogDir, OpenOptions};
+use kseg_log::{Error, Log, LogConfig, LogDir, OpenOptions};
 
 use crate::support::*;
 

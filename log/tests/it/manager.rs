@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
-use kseg_format::{LeaderEpoch, Offset, Origin, PartitionMetadata, testing};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{LeaderEpoch, Offset, Origin, testing};
 use kseg_io_backends::{Call, Fault, Faulty, Metered, Moment, Watched};
-use kseg_log::{
-    BrokerConfig, Compaction, Error, Isolation, LoadOptions, Log, LogDir, LogDirOptions, LogManager,
-    TopicPartition,
-};
+use kseg_log::cleanup::Compaction;
+use kseg_log::config::BrokerConfig;
+use kseg_log::directory::LoadOptions;
+use kseg_log::{Error, Isolation, Log, LogDir, LogDirOptions, LogManager, TopicPartition};
 
 use crate::real_files;
 use crate::support::*;

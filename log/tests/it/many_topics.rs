@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use kseg_format::Uuid;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, MemoryBackend, Metered, PowerLoss};
-use kseg_log::store_api::read_config_file;
-use kseg_log::{
-    ConfigResolver, ConfigSources, Error, LogConfig, LogDir, LogDirOptions, Result, TopicPartition,
-};
+use kseg_log::config::{ConfigResolver, ConfigSources};
+use kseg_log::internal::store::read_config_file;
+use kseg_log::{Error, LogConfig, LogDir, LogDirOptions, Result, TopicPartition};
 
 use crate::sweep::{simulated_disk, sweep_copies};
 

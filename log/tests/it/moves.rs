@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use kseg_format::{Batches, LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Call, Fault, Faulty};
-use kseg_log::{Error, Isolation, LoadOptions, Log, LogManager};
+use kseg_log::directory::LoadOptions;
+use kseg_log::{Error, Isolation, Log, LogManager};
 
 use crate::support::*;
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Call, Fault, Faulty, open};
-use kseg_log::{Isolation, LoadOptions, Log, LogDir, LogDirOptions, OpenOptions, Result, TopicPartition};
+use kseg_log::directory::LoadOptions;
+use kseg_log::{Isolation, Log, LogDir, LogDirOptions, OpenOptions, Result, TopicPartition};
 
 use crate::own_process::with_descriptors;
 use crate::real_files;

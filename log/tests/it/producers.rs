@@ -1,7 +1,8 @@
 //! Producers of a log: duplicates, sequences, epochs, expiry, what a reopening remembers.
 
 use kseg_format::{LeaderEpoch, Offset, Origin};
-use kseg_log::{AppendInfo, Log, OpenOptions};
+use kseg_log::append::AppendInfo;
+use kseg_log::{Log, OpenOptions};
 
 use crate::support::*;
 

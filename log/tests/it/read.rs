@@ -3,7 +3,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kseg_format::{Batches, Codec, LeaderEpoch, Magic, Offset, Origin, Timestamp};
 use kseg_io_backends::{Call, Metered};
-use kseg_log::{Isolation, Log, TimestampQuery};
+use kseg_log::read::TimestampQuery;
+use kseg_log::{Isolation, Log};
 use proptest::prelude::*;
 
 use crate::sample;

@@ -9,11 +9,12 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use kseg_format::{Batches, LeaderEpoch, Offset, Origin, Timestamp, testing};
 use kseg_io_backends::{Call, Loss, Moment, Watched};
-use kseg_log::cleanup::SealedSegment;
-use kseg_log::file_scan::{BufferedFile, Scanner, Step};
+use kseg_log::cleanup::{Finished, SealedSegment};
+use kseg_log::internal::inspect::{BufferedFile, Scanner, Step};
+use kseg_log::read::{ReadError, ReadEvent, ReadWarning};
 use kseg_log::repair::Repair;
 use kseg_log::verify::Verifier;
-use kseg_log::{Error, Finished, Isolation, Log, LogReader, OpenOptions, ReadError, ReadEvent, ReadWarning};
+use kseg_log::{Error, Isolation, Log, LogReader, OpenOptions};
 
 use crate::sample::{is_quick, share, size};
 use crate::support::*;

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kseg_format::{Batches, LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered, Moment, Watched};
-use kseg_log::{CutReason, Isolation, Log, LogDir, OpenOptions, TopicPartition};
+use kseg_log::diagnostics::CutReason;
+use kseg_log::{Isolation, Log, LogDir, OpenOptions, TopicPartition};
 
 use crate::support::*;
 
@@ -286,7 +287,7 @@ fn damaged_index_is_rebuilt_byte_for_byte() {
             let log = bench.open_at(clean, 12, 0);
             for n in 0..12 {
                 assert_eq!(read(&log, n).0, n);
-                let query = kseg_log::TimestampQuery::At(kseg_format::Timestamp::new(100 + n));
+                let query = kseg_log::read::TimestampQuery::At(kseg_format::Timestamp::new(100 + n));
                 let found = log.offset_for_timestamp(query).expect("a lookup");
                 assert_eq!(found.map(|f| f.offset.get()), Some(n));
             }

@@ -2,7 +2,8 @@ use std::path::Path;
 
 use kseg_format::{LeaderEpoch, Offset, Origin, TopicPartition};
 use kseg_io_backends::{Op, OpenHow};
-use kseg_log::{CutReason, Error, Log, LogDir, LogDirOptions, OpenOptions};
+use kseg_log::diagnostics::CutReason;
+use kseg_log::{Error, Log, LogDir, LogDirOptions, OpenOptions};
 
 use crate::real_files;
 use crate::support::*;

@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kseg_io_backends::{Backend, Call, Faulty, Loss, MemoryBackend, Moment, PowerLoss, Watched};
+use kseg_log::record::BytesMut;
 use kseg_log::repair::{Plan, Repair, StepKind, Trim};
 use kseg_log::verify::{Problem, Severity, Verifier};
-use kseg_log::{BytesMut, Isolation, Offset};
+use kseg_log::{Isolation, Offset};
 
 use crate::sample::some;
 use crate::support::{Bench, Draft, contents, lead, marker_bytes, name, overwrite, remove};
@@ -54,7 +55,7 @@ impl Script {
             bytes[12..16].fill(0);
             places.resize(places.len() + records, (name(base, "log"), position..position + bytes.len()));
             position += bytes.len();
-            log.append_as_follower(bytes.freeze(), kseg_log::LeaderEpoch::new(0)).unwrap();
+            log.append_as_follower(bytes.freeze(), kseg_log::record::LeaderEpoch::new(0)).unwrap();
         }
         log.close().unwrap();
         Script { bench, places }

@@ -6,10 +6,8 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use kseg_format::{Batches, LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Backend, Loss, PowerLoss};
-use kseg_log::{
-    BatchWriter, Error, Log, LogDir, LogDirOptions, OpenOptions, TopicPartition, TransactionVersion,
-    WriterOptions,
-};
+use kseg_log::broker::TransactionVersion;
+use kseg_log::{BatchWriter, Error, Log, LogDir, LogDirOptions, OpenOptions, TopicPartition, WriterOptions};
 
 use crate::real_files;
 use crate::sample::some;

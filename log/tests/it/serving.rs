@@ -5,11 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use kseg_log::broker::TransactionVersion;
-use kseg_log::config::{BrokerConfig, LogConfig};
+use kseg_log::config::BrokerConfig;
 use kseg_log::directory::TopicPartition;
 use kseg_log::read::{Readable, TimestampQuery};
 use kseg_log::record::{BytesMut, Codec, LeaderEpoch, Timestamp};
-use kseg_log::{Isolation, Log, LogDir, LogDirOptions, Offset, OpenOptions};
+use kseg_log::{Isolation, Log, LogConfig, LogDir, LogDirOptions, Offset, OpenOptions};
 
 use crate::support::{Bench, Draft, lead, options, p};
 

@@ -8,9 +8,11 @@ use std::task::{Context, Waker};
 use futures::executor::block_on;
 use kseg_format::{Batches, Codec, TimestampType};
 use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, Moment, PowerLoss, Watched};
+use kseg_log::config::BrokerConfig;
+use kseg_log::record::Timestamp;
 use kseg_log::{
-    BatchWriter, BrokerConfig, Error, Isolation, Log, LogDir, LogDirOptions, Offset, OpenOptions, Timestamp,
-    TopicPartition, WriterOptions,
+    BatchWriter, Error, Isolation, Log, LogDir, LogDirOptions, Offset, OpenOptions, TopicPartition,
+    WriterOptions,
 };
 
 use crate::support::*;

@@ -3,9 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::{AbortedTransaction, Offset, ProducerId};
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{Offset, ProducerId};
 use kseg_io_backends::{Call, Fault, Faulty};
-use kseg_log::{CutReason, Log, OpenOptions};
+use kseg_log::diagnostics::CutReason;
+use kseg_log::{Log, OpenOptions};
 
 use crate::sample::size;
 use crate::support::*;

@@ -10,10 +10,9 @@ use kseg_format::{
     ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, Timestamp, testing,
 };
 use kseg_io_backends::Backend;
-use kseg_log::{
-    AppendInfo, Isolation, Log, LogConfig, LogDirOptions, LogManager, ManualClock, ManualScheduler,
-    OpenOptions, TopicPartition,
-};
+use kseg_log::append::AppendInfo;
+use kseg_log::runtime::{ManualClock, ManualScheduler};
+use kseg_log::{Isolation, Log, LogConfig, LogDirOptions, LogManager, OpenOptions, TopicPartition};
 
 pub(crate) const DIR: &str = "/data/t-0";
 
@@ -293,8 +292,9 @@ pub(crate) fn epochs(log: &Log) -> Vec<(i32, i64)> {
 /// (id, last sequence, open transaction) of every producer.
 pub(crate) fn producers(log: &Log) -> Vec<(i64, i32, Option<i64>)> {
     let state = log.state(false).expect("state");
-    let last =
-        |p: &kseg_log::ProducerInfo| Sequence::to_raw(p.batches.last().and_then(|b| b.last_sequence()));
+    let last = |p: &kseg_log::diagnostics::ProducerInfo| {
+        Sequence::to_raw(p.batches.last().and_then(|b| b.last_sequence()))
+    };
     state.producers.iter().map(|p| (p.id.get(), last(p), p.transaction_start.map(Offset::get))).collect()
 }
 
@@ -308,7 +308,7 @@ pub(crate) fn snapshots(bench: &Bench) -> Vec<i64> {
 /// (producer, first, last, last stable) of all aborted transactions.
 pub(crate) fn aborted(log: &Log) -> Vec<(i64, i64, i64, i64)> {
     let all = log.aborted_transactions(log.log_start_offset(), Offset::new(i64::MAX)).expect("read");
-    let tuple = |t: &kseg_log::AbortedTransaction| {
+    let tuple = |t: &kseg_log::read::AbortedTransaction| {
         (t.producer_id.get(), t.first_offset.get(), t.last_offset.get(), t.last_stable_offset.get())
     };
     all.iter().map(tuple).collect()

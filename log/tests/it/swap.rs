@@ -5,12 +5,13 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kseg_format::{AbortedTransaction, Batches, LeaderEpoch, Offset, Origin, ProducerId};
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{Batches, LeaderEpoch, Offset, Origin, ProducerId};
 use kseg_io_backends::{
     Backend, Call, Fault, Faulty, Loss, Moment, OpenHow, PowerLoss, Watched, open, write_all,
 };
-use kseg_log::cleanup::SealedSegment;
-use kseg_log::{Error, Finished, Isolation, Log};
+use kseg_log::cleanup::{Finished, SealedSegment};
+use kseg_log::{Error, Isolation, Log};
 
 use crate::sample::{size, some};
 use crate::support::*;

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use kseg_format::{LeaderEpoch, Offset, Origin, PartitionMetadata, Uuid, testing};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{LeaderEpoch, Offset, Origin, Uuid, testing};
 use kseg_io_backends::Backend;
+use kseg_log::cleanup::PolicyReason;
+use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::repair::{Repair, StepKind, Trim};
 use kseg_log::verify::Verifier;
-use kseg_log::{
-    ConfigResolver, ConfigSources, Error, Log, LogConfig, LogDir, LogDirOptions, LogManager, OpenOptions,
-    PolicyReason, TopicPartition,
-};
+use kseg_log::{Error, Log, LogConfig, LogDir, LogDirOptions, LogManager, OpenOptions, TopicPartition};
 
 use crate::real_files;
 use crate::sample::some;

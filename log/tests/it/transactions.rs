@@ -214,7 +214,7 @@ fn transaction_index_entry_below_the_base_forces_a_rebuild() {
     log.close().expect("closed");
 
     let name = std::path::Path::new(DIR).join("00000000000000000003.txnindex");
-    let foreign = kseg_log::AbortedTransaction {
+    let foreign = kseg_log::read::AbortedTransaction {
         producer_id: ProducerId::new(9),
         first_offset: Offset::ZERO,
         last_offset: Offset::new(2),

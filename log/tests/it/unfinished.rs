@@ -8,8 +8,9 @@ use std::time::SystemTime;
 
 use kseg_format::{LeaderEpoch, Origin};
 use kseg_io_backends::open;
+use kseg_log::read::ReadEvent;
 use kseg_log::verify::Verifier;
-use kseg_log::{Log, OpenOptions, ReadEvent};
+use kseg_log::{Log, OpenOptions};
 
 use crate::backends;
 use crate::support::{batch, name};

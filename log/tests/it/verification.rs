@@ -1,10 +1,10 @@
 //! Transaction verification: the first batch must carry its verification guard.
 
 use kseg_format::{LeaderEpoch, Offset, Origin, ProducerEpoch, ProducerId, Sequence};
-use kseg_log::{
-    AppendInfo, BrokerConfig, Log, LogDir, LogDirOptions, OpenOptions, TopicPartition, TransactionRequest,
-    TransactionVersion, VerificationGuard,
-};
+use kseg_log::append::AppendInfo;
+use kseg_log::broker::{TransactionRequest, TransactionVersion, VerificationGuard};
+use kseg_log::config::BrokerConfig;
+use kseg_log::{Log, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 
 use crate::support::*;
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_log::config::BrokerConfig;
-use kseg_log::{Log, LogDir, LogDirOptions, OpenOptions, ThreadScheduler, TopicPartition, model};
+use kseg_log::runtime::ThreadScheduler;
+use kseg_log::{Log, LogDir, LogDirOptions, OpenOptions, TopicPartition, model};
 use loom::future::block_on;
 
 use super::{append, append_durable, bases, memory};

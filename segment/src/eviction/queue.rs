@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
-use kseg_io_backends::DiskId;
+use kseg_io_backends::internal::DiskId;
 
 use crate::sync::{AtomicBool, Mutex, Ordering};
 

@@ -24,7 +24,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use kseg_format::{Offset, crc32c_append};
-use kseg_index::{Expected, Field, IndexError, round_down};
+use kseg_index::internal::round_down;
+use kseg_index::{Expected, Field, IndexError};
 use kseg_io_backends::{Backend, MappedRegion, OpenHow, RawFile, Stat, Verdict};
 
 use self::kept::KeptFile;

@@ -17,7 +17,7 @@ use crate::segment::Segment;
 /// The sizes of a piece. The next one applies once the disk has refused a piece.
 const PIECE_SIZES: [u64; 3] = [64 << 10, 4 << 10, 512];
 
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+#[doc(hidden)]
 impl Segment {
     /// Works like [`cut`](Self::cut), but needs only about one block of free space. It takes two syncs for each 64 KiB, or
     /// for each block if the disk has less space than that.

@@ -3,8 +3,9 @@
 use std::ops::Range;
 use std::path::Path;
 
-pub(crate) use kseg_io_backends::persist::rewrite;
-use kseg_io_backends::{Backend, IoError, RawFile, persist};
+use kseg_io_backends::internal::persist;
+pub(crate) use kseg_io_backends::internal::persist::rewrite;
+use kseg_io_backends::{Backend, IoError, RawFile};
 
 /// Ensures that the bytes which a read of `range` returns are durable, even after a failed sync.
 ///

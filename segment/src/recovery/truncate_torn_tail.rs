@@ -182,7 +182,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if a file operation fails. The data is then under either the old or the new name.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn set_aside(&self) -> Result<Option<PathBuf>> {
         let path = self.path();
         let kept = if self.has_nonzero_bytes()? {

@@ -12,7 +12,7 @@ const ZEROS_MIN: u64 = 16;
 /// The size of an atomic device write. Fewer zeros suffice if they start at a multiple of it.
 const SECTOR: u64 = 512;
 
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+#[doc(hidden)]
 impl Segment {
     /// Returns whether the valid batches found by [`check`](Self::check) are followed only by zeros, or by the start
     /// of one batch of at most `batch_size_max` bytes and then zeros or the end of the file.

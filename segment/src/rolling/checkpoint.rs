@@ -9,10 +9,12 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
 use kseg_format::{Offset, crc32c_append};
-use kseg_io_backends::{Backend, IoError, Namespace, SlotFile, Slots, Verdict};
+use kseg_io_backends::internal::{SlotFile, Slots};
+use kseg_io_backends::{Backend, IoError, Namespace, Verdict};
 
 use super::invalid;
-use crate::{Result, ResumePoint, Segment};
+use crate::recovery::resume::ResumePoint;
+use crate::{Result, Segment};
 
 pub(super) const NAME: &str = "kseg-rolling-checkpoint";
 

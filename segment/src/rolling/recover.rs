@@ -3,7 +3,9 @@
 use kseg_format::{CheckedBatch, LeaderEpoch};
 
 use super::wrong_offset;
-use crate::{Checked, CutReason, Overflow, Recovered, Result, ResumePoint, Segment};
+use crate::recovery::Checked;
+use crate::recovery::resume::ResumePoint;
+use crate::{CutReason, Overflow, Recovered, Result, Segment};
 
 /// Truncates an interrupted write. Starts at `point` if the indexes still reach it.
 pub(super) fn recover(segment: &Segment, point: Option<ResumePoint>) -> Result<Recovered> {

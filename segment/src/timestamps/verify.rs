@@ -30,7 +30,7 @@ pub(crate) struct Unverified {
     size: u64,
 }
 
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+#[doc(hidden)]
 impl Segment {
     /// Returns [`retention_time_ms`](Self::retention_time_ms) after the check of [`verified_largest`](Self::verified_largest).
     /// Use this before deleting the segment, because an index can be stale.

@@ -1,6 +1,7 @@
 //! Finds the aborted transactions of a range of offsets, and reads only that part of the index.
 
-use kseg_format::{AbortedTransaction, Offset};
+use kseg_format::Offset;
+use kseg_format::transaction_index::AbortedTransaction;
 use kseg_io_backends::{OpenHow, RawFile, Verdict};
 
 #[cfg(doc)]

@@ -1,4 +1,5 @@
-use kseg_format::{AbortedTransaction, Offset, ProducerId};
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{Offset, ProducerId};
 use kseg_io_backends::{Call, Fault, Faulty};
 use kseg_segment::{FileKind, Suffix};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_format::{Batch, Offset};
-use kseg_io_backends::env::{RwLock, on_threads, random};
+use kseg_io_backends::internal::env::{RwLock, on_threads, random};
 use kseg_io_backends::{Backend, Loss};
 use kseg_segment::{Error, Result, RollingLog, SegmentConfig};
 

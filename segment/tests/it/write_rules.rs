@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
 
-use kseg_format::{AbortedTransaction, Offset, ProducerId};
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{Offset, ProducerId};
 use kseg_io_backends::{Call, Fault, Faulty};
 use kseg_segment::{Error, Overflow, Segment};
 

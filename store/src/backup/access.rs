@@ -53,9 +53,9 @@ impl Readers {
             let entry = entry?;
             let name = entry.file_name();
             let name = name.to_string_lossy();
-            if kseg_log::parse_dir_name(&name).is_ok() {
+            if kseg_log::directory::parse_dir_name(&name).is_ok() {
                 unless_removed(readers.narrow_to_partition(&entry.path()))?;
-            } else if name.starts_with(kseg_log::own_files::JOURNAL_PREFIX) {
+            } else if name.starts_with(kseg_log::internal::own_files::JOURNAL_PREFIX) {
                 unless_removed(fs::metadata(entry.path()).map(|file| readers.narrow(&file, READ)))?;
             }
         }

@@ -16,14 +16,16 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{Offset, PartitionMetadata, Uuid};
+use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{Offset, Uuid};
 use kseg_io_backends::{Entry, Held, IoError, Kind, Op, OpenHow, wait_all, write_all};
-use kseg_log::file_scan::image::{self, Offloaded};
+use kseg_log::LogDir;
+use kseg_log::directory::{DirKind, parse_dir_name};
+use kseg_log::internal::inspect::Offloaded;
+use kseg_log::internal::store::move_entry;
+use kseg_log::internal::{inspect, own_files};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
-use kseg_log::own_files;
-use kseg_log::store_api::move_entry;
-use kseg_log::{DirKind, LogDir, parse_dir_name};
 
 use super::manifest::{self, BackupManifest, PartitionCopy, is_partition};
 use crate::space::remote::DELETED_TOPIC_PREFIX;
@@ -65,11 +67,11 @@ pub(super) fn staged_folder(number: usize) -> String {
 
 /// Returns whether `dir` is a backup that is incomplete or not completely applied.
 pub(crate) fn is_unfinished(backend: &dyn Backend, dir: &Path) -> Result<bool> {
-    image::is_unfinished_backup(backend, dir).map_err(Error::storage)
+    inspect::is_unfinished_backup(backend, dir).map_err(Error::storage)
 }
 
 fn mark_unfinished(backend: &dyn Backend, dir: &Path) -> Result<()> {
-    backend.names().replace(&dir.join(LogDir::TOPICS_FILE), image::BACKUP_NOTICE).map_err(Error::storage)
+    backend.names().replace(&dir.join(LogDir::TOPICS_FILE), inspect::BACKUP_NOTICE).map_err(Error::storage)
 }
 
 /// Takes the lock that an open store holds.

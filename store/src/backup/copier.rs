@@ -9,18 +9,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_format::checkpoint_files::{
+use kseg_format::checkpoint::checkpoint_files::{
     CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
 };
-use kseg_format::{
-    BatchHeader, EpochEntry, LeaderEpoch, Offset, PartitionMetadata, TopicPartition, Uuid, print_epochs,
-    print_offsets,
-};
+use kseg_format::checkpoint::{EpochEntry, print_epochs, print_offsets};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{BatchHeader, LeaderEpoch, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, RawFile};
-use kseg_log::file_scan::image::{DirSnapshot, Offloaded, memory_file};
+use kseg_log::internal::inspect::{DirSnapshot, Offloaded, memory_file};
+use kseg_log::internal::store::read_config_file;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
-use kseg_log::store_api::read_config_file;
-use kseg_log::{LogConfig, LogDir, ReadWarning};
+use kseg_log::read::ReadWarning;
+use kseg_log::{LogConfig, LogDir};
 
 use super::cut::{Cut, ID_FILE, Source, Span, directory_identity};
 use super::evidence::{accepted_losses, check_compacted};

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, OpenHow, RawFile};
-use kseg_log::file_scan::image::{Offloaded, judge_gap};
-use kseg_log::own_files;
-use kseg_log::{OffsetCheckpoint, ReadWarning};
+use kseg_log::directory::OffsetCheckpoint;
+use kseg_log::internal::inspect::{Offloaded, judge_gap};
+use kseg_log::internal::own_files;
+use kseg_log::read::ReadWarning;
 
 use super::manifest::Topics;
 use super::{Failure, read_file};

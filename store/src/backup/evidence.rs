@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_log::ReadWarning;
-use kseg_log::file_scan::image::{DirSnapshot, gap_at_start};
+use kseg_log::internal::inspect::{DirSnapshot, gap_at_start};
+use kseg_log::read::ReadWarning;
 
 use super::cut::{Cut, Source};
 use super::manifest::PartitionCopy;

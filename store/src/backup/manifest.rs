@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::path::Path;
 
 use kseg_format::{Offset, Uuid};
-use kseg_log::own_files;
-use kseg_log::{DirKind, check_topic_name, parse_dir_name};
+use kseg_log::directory::{DirKind, check_topic_name, parse_dir_name};
+use kseg_log::internal::own_files;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::read_file;

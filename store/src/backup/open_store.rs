@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_log::file_scan::image::Offloaded;
+use kseg_log::internal::inspect::Offloaded;
+use kseg_log::internal::store::{Frozen, StoreDir, StoreLog};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
-use kseg_log::store_api::{Frozen, StoreDir, StoreLog};
 use kseg_log::{Isolation, Log};
 
 use super::Failure;

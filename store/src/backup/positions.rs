@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kseg_format::TopicPartition;
-use kseg_log::file_scan::image::DirSnapshot;
+use kseg_log::internal::inspect::DirSnapshot;
 
 use super::{Cut, Failure, Source};
 use crate::topics::positions::{Replay, Snapshot, TOPIC};

@@ -14,17 +14,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, RECOVERY_POINTS};
-use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid};
+use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, RECOVERY_POINTS};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, OpenHow, RawFile};
-use kseg_log::file_scan::SegmentFile;
-use kseg_log::file_scan::image::{
-    self, Backlog, DirSnapshot, Folder, FolderStamps, FolderState, JournalView,
+use kseg_log::config::{ConfigResolver, ConfigSources};
+use kseg_log::directory::{DirKind, OffsetCheckpoint, check_topic_name, parse_dir_name};
+use kseg_log::internal::inspect;
+use kseg_log::internal::inspect::{
+    Backlog, DirSnapshot, Folder, FolderStamps, FolderState, JournalView, SegmentFile,
 };
-use kseg_log::store_api::collect_map;
-use kseg_log::{
-    ConfigResolver, ConfigSources, DirKind, OffsetCheckpoint, ReadError, check_topic_name, parse_dir_name,
-};
+use kseg_log::internal::store::collect_map;
+use kseg_log::read::ReadError;
 
 use self::moment::Durable;
 use self::track::Track;
@@ -156,7 +157,7 @@ impl Directory {
         }
 
         // The settings of a topic that is newer than the entries are unknown.
-        for name in image::new_topics(&*self.backend, &self.path, unlisted)? {
+        for name in inspect::new_topics(&*self.backend, &self.path, unlisted)? {
             cut.topics.remove(&name);
         }
         cut.topics.retain(|name, _| self.includes(name) && !snapshot.is_being_deleted(name));
@@ -177,7 +178,7 @@ impl Directory {
     /// Returns the topic id in `folder`, or zero if it has none.
     fn folder_id(&self, folder: &Path) -> Result<Uuid> {
         if !self.accepts_damage {
-            return Ok(image::topic_id(&*self.backend, folder)?.unwrap_or(Uuid::ZERO));
+            return Ok(inspect::topic_id(&*self.backend, folder)?.unwrap_or(Uuid::ZERO));
         }
 
         // An archive would take a topic with a damaged id for a new one, and the archived one for missing.
@@ -212,14 +213,14 @@ impl Directory {
     pub fn end(&self, partition: &TopicPartition, intact: Offset) -> Result<(Offset, bool), Failure> {
         let (start, segments) = self.layout(partition)?;
         let Some(active) = segments.last() else { return Ok((start, false)) };
-        let end = image::valid_end(&*self.backend, active, intact).map_err(Failure::of_source)?;
+        let end = inspect::valid_end(&*self.backend, active, intact).map_err(Failure::of_source)?;
         Ok((end.max(start), true))
     }
 
     /// Returns the offset after the valid batches that follow damage at `end` in the active segment, or else `end`.
     pub fn end_after_damage(&self, partition: &TopicPartition, end: Offset) -> Result<Offset, Failure> {
         let Some(active) = self.layout(partition)?.1.pop() else { return Ok(end) };
-        image::end_after_damage(&*self.backend, &active, end).map_err(Failure::of_source)
+        inspect::end_after_damage(&*self.backend, &active, end).map_err(Failure::of_source)
     }
 
     /// Returns the recovery points of the partitions in `listed`.
@@ -426,7 +427,7 @@ impl Directory {
 
 /// Returns the start offset and segments of a partition. One that is not completely created has no segments.
 fn layout(backend: &Arc<dyn Backend>, folder: &Path) -> Result<(Offset, Vec<SegmentFile>), Failure> {
-    match image::layout(backend, folder) {
+    match inspect::layout(backend, folder) {
         Ok(layout) => Ok(layout),
         Err(ReadError::Log(kseg_log::Error::NotADirectory { .. })) => Ok((Offset::ZERO, Vec::new())),
         Err(error) => Err(Failure::of_reader(error)),
@@ -454,7 +455,7 @@ fn repeat<T>(tries: u32, mut step: impl FnMut() -> Result<T, Failure>) -> Result
 
 /// Fails if `folder` belongs to another topic than `id`.
 pub(super) fn check_id(backend: &dyn Backend, folder: &Path, id: Uuid) -> Result<(), Failure> {
-    let found = image::topic_id(backend, folder).map_err(Error::from)?;
+    let found = inspect::topic_id(backend, folder).map_err(Error::from)?;
     if id != Uuid::ZERO && found.is_some_and(|found| found != id) {
         return Err(Failure::Changed(folder.to_owned()));
     }

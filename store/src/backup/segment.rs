@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes};
 use kseg_format::{BatchHeader, Offset};
 use kseg_io_backends::{Advice, IoError, Op, OpenHow, RawFile, write_all};
 use kseg_log::LogConfig;
-use kseg_log::file_scan::image::{BatchRuns, Run};
+use kseg_log::internal::inspect::{BatchRuns, Run};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use serde::{Deserialize, Serialize};
 

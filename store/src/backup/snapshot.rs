@@ -10,8 +10,8 @@ use std::sync::Arc;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, RawFile};
 use kseg_log::Log;
+use kseg_log::internal::store::{StoreLog, ensure_all_durable};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
-use kseg_log::store_api::{StoreLog, ensure_all_durable};
 
 use super::Failure;
 use super::cut::{Cut, Listing, Source};

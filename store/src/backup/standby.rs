@@ -5,7 +5,8 @@
 use std::fmt;
 use std::sync::{Arc, Weak};
 
-use kseg_log::{Scheduler, Task, parse_dir_name};
+use kseg_log::directory::parse_dir_name;
+use kseg_log::runtime::{Scheduler, Task};
 
 use super::manifest::BackupManifest;
 use crate::sync::Mutex;

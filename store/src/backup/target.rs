@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::{Batch, Batches, CleanShutdown, Offset, TopicPartition, Uuid};
+use kseg_format::metadata_files::CleanShutdown;
+use kseg_format::{Batch, Batches, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Held, Kind, RawFile};
-use kseg_log::file_scan::image;
-use kseg_log::own_files::UNFINISHED_COPY;
-use kseg_log::{Log, LogDir, ReadEvent};
+use kseg_log::internal::inspect;
+use kseg_log::internal::own_files::UNFINISHED_COPY;
+use kseg_log::read::ReadEvent;
+use kseg_log::{Log, LogDir};
 
 use super::commit::{self, LOCK, STAGING};
 use super::cut::{Cut, Source, directory_identity};
@@ -47,14 +49,14 @@ impl Target {
             Some(stat) if stat.kind != Kind::Dir => return Err(refusal(&path, "it is not a directory")),
             Some(_) => {}
         }
-        image::check_version(&*backend, &path)?;
+        inspect::check_version(&*backend, &path)?;
         // The first check keeps a lock file out of an unrelated directory.
         check_kind(&*backend, &path)?;
         let lock = commit::lock(&*backend, &path)?;
         if check_kind(&*backend, &path)? {
             // A later backup finds the mark and does not sync the directory's name again.
             names.sync_ancestors(&path).map_err(Error::storage)?;
-            write_notice(&*backend, &path, image::BACKUP_NOTICE).map_err(Error::storage)?;
+            write_notice(&*backend, &path, inspect::BACKUP_NOTICE).map_err(Error::storage)?;
         }
         let previous = match commit::recover(&*backend, &path)? {
             true => BackupManifest::read(&*backend, &path)?,
@@ -93,7 +95,7 @@ impl Target {
             return Ok(());
         }
 
-        let snapshot = image::DirSnapshot::load(source.backend(), source.path())?;
+        let snapshot = inspect::DirSnapshot::load(source.backend(), source.path())?;
         let topics = snapshot.topics()?;
         let mut ids = previous.topics.iter().filter(|(_, topic)| topic.id != Uuid::ZERO);
         if ids.any(|(name, old)| topics.get(name).is_some_and(|topic| topic.id == old.id)) {
@@ -195,7 +197,7 @@ impl Target {
         }
 
         let key = |partition: &TopicPartition| (found.topics[&partition.topic].id, partition.partition);
-        let mut backlog = image::Backlog::of(
+        let mut backlog = inspect::Backlog::of(
             found.partitions.keys().map(|partition| (key(partition), kseg_format::Offset::ZERO)),
         );
         for partition in found.partitions.keys() {
@@ -285,7 +287,7 @@ fn only_tidied(
     };
 
     // A power loss can leave a new partition without a segment.
-    if !image::layout(backend, folder).map_err(Error::storage)?.1.is_empty() {
+    if !inspect::layout(backend, folder).map_err(Error::storage)?.1.is_empty() {
         let mut reader = Log::open_read_only(folder, backend.clone()).map_err(Error::storage)?;
         while let Some(event) = reader.next_event().map_err(Error::storage)? {
             if let ReadEvent::Batch { batch, .. } = event {

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use kseg_io_backends::IoError;
 use kseg_log::LogDir;
-use kseg_log::own_files::UNFINISHED_COPY;
+use kseg_log::internal::own_files::UNFINISHED_COPY;
 
 use crate::Backend;
 

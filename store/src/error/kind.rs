@@ -4,8 +4,8 @@ use std::error::Error as StdError;
 use std::{fmt, io};
 
 use kseg_io_backends::IoError;
-use kseg_log::ReadError;
-use kseg_log::store_api::ErrorClass;
+use kseg_log::internal::store::ErrorClass;
+use kseg_log::read::ReadError;
 
 use super::Error;
 

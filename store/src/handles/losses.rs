@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 
-use kseg_log::store_api::StoreDir;
+use kseg_log::internal::store::StoreDir;
 
 use crate::Store;
 use crate::convert::from_offsets;

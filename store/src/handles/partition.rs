@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_log::store_api::StoreLog;
+use kseg_log::internal::store::StoreLog;
 use kseg_log::{Isolation, Log};
 
 use crate::error::Result;

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use kseg_format::Uuid;
 use kseg_log::Isolation;
-use kseg_log::store_api::collect_map;
-use kseg_log::store_api::{ClosedLog, StoreDir, StoreLog};
+use kseg_log::internal::store::{ClosedLog, StoreDir, StoreLog, collect_map};
 
 use crate::Store;
 use crate::convert::from_offsets;

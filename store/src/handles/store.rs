@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_log::Scheduler;
+use kseg_log::runtime::Scheduler;
 
 use crate::space::removals::Removing;
 use crate::sync::{Mutex, note_drops};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_log::LogConfig;
-use kseg_log::store_api::collect_map;
+use kseg_log::internal::store::collect_map;
 
 use crate::handles::store::Shared;
 use crate::sync::{block_on, note_drops};

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_io_backends::{BackendSpec, Engine, Kind, StdBackend};
-use kseg_log::file_scan::image::{DirSnapshot, DirState, check_version};
+use kseg_log::config::{ConfigOrigin, ConfigResolver, ConfigSources};
+use kseg_log::directory::{DirContents, parse_dir_name};
+use kseg_log::internal::inspect::{DirSnapshot, DirState, check_version};
+use kseg_log::internal::store::StoreDir;
 use kseg_log::repair::unattended::{Accept, open_store, repair_store_into};
-use kseg_log::store_api::StoreDir;
-use kseg_log::{
-    ConfigOrigin, ConfigResolver, ConfigSources, DirContents, LogConfig, LogDir, LogDirOptions, Scheduler,
-    ThreadScheduler, parse_dir_name,
-};
+use kseg_log::runtime::{Scheduler, ThreadScheduler};
+use kseg_log::{LogConfig, LogDir, LogDirOptions};
 
 use crate::handles::store::Shared;
 use crate::open::losses;

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kseg_io_backends::FileLimit;
+use kseg_io_backends::internal::FileLimit;
 use kseg_log::TopicPartition;
-use kseg_log::file_scan::image::{self, DirSnapshot};
-use kseg_log::own_files::FORWARDED;
-use kseg_log::store_api::StoreLog;
+use kseg_log::internal::inspect;
+use kseg_log::internal::inspect::DirSnapshot;
+use kseg_log::internal::own_files::FORWARDED;
+use kseg_log::internal::store::StoreLog;
 
 use crate::backup::{OpenStore, Source};
 use crate::handles::consumers::resolve;
@@ -107,7 +108,7 @@ impl ReadOnlyStore {
         table.extend(Overflow::read(self.backend.clone(), &self.path)?);
 
         // A partition keeps its positions while its folder or its id is lost.
-        let id_of = |topic: &str, partition: &ReadOnlyPartition| match image::topic_id(
+        let id_of = |topic: &str, partition: &ReadOnlyPartition| match inspect::topic_id(
             &*self.backend,
             &partition.path,
         ) {
@@ -120,7 +121,7 @@ impl ReadOnlyStore {
             if let Some(Key { topic, topic_id, slot: Slot::Partition(index), consumer }) = Key::parse(&key)
                 && let Some(partition) = find(topic, index)
                 && let found = id_of(topic, partition)?
-                && found.unwrap_or(kseg_log::Uuid::ZERO).to_string() == topic_id
+                && found.unwrap_or(kseg_log::directory::Uuid::ZERO).to_string() == topic_id
             {
                 positions.entry((topic.to_owned(), index)).or_default().push((consumer.to_owned(), position));
             }

@@ -11,11 +11,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_log::file_scan::image::{self, Offloaded};
-use kseg_log::own_files;
-use kseg_log::own_files::deletion_marker;
-use kseg_log::store_api::StoreDir;
-use kseg_log::{ConfigResolver, ConfigSources, DirContents, LogDir};
+use kseg_log::LogDir;
+use kseg_log::config::{ConfigResolver, ConfigSources};
+use kseg_log::directory::DirContents;
+use kseg_log::internal::inspect::Offloaded;
+use kseg_log::internal::own_files::deletion_marker;
+use kseg_log::internal::store::StoreDir;
+use kseg_log::internal::{inspect, own_files};
 
 use super::builder::Purpose;
 use crate::backup::{self, Directory, Source, TopicEntry};
@@ -199,7 +201,7 @@ fn staged_logs(
             )));
         }
 
-        let (start, _) = image::layout(staged.shared_backend(), &folder).map_err(Error::storage)?;
+        let (start, _) = inspect::layout(staged.shared_backend(), &folder).map_err(Error::storage)?;
         logs.push((folder, start, compacted.get(&partition).copied()));
     }
     Ok(logs)

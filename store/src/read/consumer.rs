@@ -26,7 +26,7 @@ use super::tail::TopicStream;
 use crate::sync::{block_on, poll_with_timeout};
 use crate::topics::positions::Lease;
 use crate::{Error, Partition, Result, StoredRecord, Topic};
-use kseg_log::store_api::collect_map;
+use kseg_log::internal::store::collect_map;
 
 /// The memory at which a batch is complete. A transaction then has room for outputs of about the same size.
 const BATCH_BYTES: usize = 1 << 20;

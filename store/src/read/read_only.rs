@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use kseg_io_backends::Backend;
-use kseg_log::file_scan::image::{self, DirSnapshot, Folder, FolderState, Offloaded};
-use kseg_log::file_scan::{ReadCache, open_cached};
-use kseg_log::{DirContents, DirKind, LogDir, LogReader, Offset, Uuid};
+use kseg_log::directory::{DirContents, DirKind, Uuid};
+use kseg_log::internal::inspect;
+use kseg_log::internal::inspect::{DirSnapshot, Folder, FolderState, Offloaded, ReadCache, open_cached};
+use kseg_log::{LogDir, LogReader, Offset};
 
 use crate::convert::{at_offset, to_timestamp};
 use crate::error::{Error, Result};
@@ -33,8 +34,8 @@ pub struct ReadOnlyStore {
 
 impl ReadOnlyStore {
     pub(crate) fn open(path: &Path, backend: Arc<dyn Backend>) -> Result<Self> {
-        image::check_version(&*backend, path)?;
-        if image::is_unfinished_backup(&*backend, path).map_err(Error::storage)? {
+        inspect::check_version(&*backend, path)?;
+        if inspect::is_unfinished_backup(&*backend, path).map_err(Error::storage)? {
             return Err(Error::invalid(format!(
                 "{}: the backup is unfinished; run it again",
                 path.display()
@@ -69,7 +70,7 @@ impl ReadOnlyStore {
         partitions.sort_by_key(ReadOnlyPartition::index);
         for partition in &mut partitions {
             // A read reports a failure here.
-            partition.topic_id = image::topic_id(&*self.backend, &partition.path).ok().flatten();
+            partition.topic_id = inspect::topic_id(&*self.backend, &partition.path).ok().flatten();
         }
         Ok(ReadOnlyTopic { name: name.to_owned(), partitions })
     }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_io_backends::{Entry, IoError, OpenHow, RawFile};
-use kseg_log::own_files;
+use kseg_log::internal::own_files;
 
 use crate::Backend;
 use crate::space::reserve::Permit;

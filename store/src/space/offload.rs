@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{Batch, Offset, Timestamp, Uuid};
-use kseg_log::cleanup::{RetentionLimit, plan_retention};
-use kseg_log::file_scan::image::Offloaded;
-use kseg_log::store_api::{RecordBuffer, StoreLog};
-use kseg_log::{Log, LogConfig, SegmentFacts};
+use kseg_log::cleanup::{RetentionLimit, SegmentFacts, plan_retention};
+use kseg_log::internal::inspect::Offloaded;
+use kseg_log::internal::store::{RecordBuffer, StoreLog};
+use kseg_log::{Log, LogConfig};
 
 use crate::space::remote::{Chunk, Chunks, Key, Remote, archive_error};
 use crate::space::reserve::Permit;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kseg_format::{Offset, Timestamp, Uuid};
-use kseg_log::own_files;
+use kseg_log::internal::own_files;
 
 use crate::{Error, ErrorKind, Result};
 

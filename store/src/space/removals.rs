@@ -4,8 +4,9 @@
 
 use std::sync::Arc;
 
-use kseg_log::store_api::{StoreDir, StoreLog, is_deleted_folder_of};
-use kseg_log::{Log, LogDir, Scheduler, Task};
+use kseg_log::internal::store::{StoreDir, StoreLog, is_deleted_folder_of};
+use kseg_log::runtime::{Scheduler, Task};
+use kseg_log::{Log, LogDir};
 
 use crate::space::reserve::Permit;
 use crate::sync::Mutex;

@@ -18,9 +18,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::{CleanShutdown, PartitionMetadata};
+use kseg_format::metadata_files::{CleanShutdown, PartitionMetadata};
 use kseg_io_backends::{Backend, DirAnchor, IoError, Op, OpenHow, Verdict};
-use kseg_log::{DirKind, own_files, parse_dir_name};
+use kseg_log::directory::{DirKind, parse_dir_name};
+use kseg_log::internal::own_files;
 
 pub(crate) use self::backend::ReserveBackend;
 use crate::space::holds::Holds;

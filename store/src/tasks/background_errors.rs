@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kseg_log::BackgroundError;
+use kseg_log::diagnostics::BackgroundError;
 
 use crate::error::kind_of_class;
 use crate::sync::Mutex;

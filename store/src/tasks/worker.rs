@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use kseg_log::Task;
+use kseg_log::runtime::Task;
 
 use crate::sync::{Mutex, may_block, panics, spawn};
 

@@ -9,12 +9,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kseg_cleaner::Waiting;
+use kseg_cleaner::internal::Waiting;
 use kseg_format::Uuid;
-use kseg_io_backends::{Entry, as_background};
-use kseg_log::own_files::{POSITIONS_TOPIC, deletion_marker};
-use kseg_log::store_api::{StoreDir, StoreLog, sync_folders};
-use kseg_log::{LoadOptions, Log, LogConfig, LogDir, Scheduler, TopicPartition};
+use kseg_io_backends::Entry;
+use kseg_io_backends::internal::as_background;
+use kseg_log::directory::LoadOptions;
+use kseg_log::internal::own_files::{POSITIONS_TOPIC, deletion_marker};
+use kseg_log::internal::store::{StoreDir, StoreLog, sync_folders};
+use kseg_log::runtime::Scheduler;
+use kseg_log::{Log, LogConfig, LogDir, TopicPartition};
 
 use crate::space::alarm::SpaceAlarm;
 use crate::space::offload::Offload;
@@ -152,11 +155,11 @@ impl Catalog {
     }
 
     /// Opens the partitions of a topic that exists in the directory.
-    pub(crate) fn load(&self, name: &str, entry: &kseg_log::Topic) -> Result<Arc<TopicState>> {
+    pub(crate) fn load(&self, name: &str, entry: &kseg_log::directory::Topic) -> Result<Arc<TopicState>> {
         Ok(self.publish(self.open_topic(name, entry)?))
     }
 
-    fn open_topic(&self, name: &str, entry: &kseg_log::Topic) -> Result<Arc<TopicState>> {
+    fn open_topic(&self, name: &str, entry: &kseg_log::directory::Topic) -> Result<Arc<TopicState>> {
         // Only a topic created in this directory is known to own all of its partitions.
         let partitions: Box<dyn Iterator<Item = _>> =
             if !TopicConfig::owns_all_partitions(entry) || self.dir.is_broker_topic(name) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kseg_log::LogConfig;
-use kseg_log::store_api::LOST_SETTINGS;
+use kseg_log::internal::store::LOST_SETTINGS;
 
 use crate::{Codec, Error, Result};
 
@@ -159,7 +159,7 @@ impl TopicConfig {
     /// Returns whether the saved count of `entry` tells which partitions it has. Otherwise only their folders do.
     ///
     /// Release 0.1.5 of the tool saved any count before it began to create the folders.
-    pub(crate) fn owns_all_partitions(entry: &kseg_log::Topic) -> bool {
+    pub(crate) fn owns_all_partitions(entry: &kseg_log::directory::Topic) -> bool {
         entry.id != kseg_format::Uuid::ZERO && entry.partitions.unsigned_abs() <= Self::MAX_PARTITIONS
     }
 

@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use kseg_format::Uuid;
-use kseg_log::store_api::{ClosedLog, StoreLog};
-use kseg_log::{Isolation, LoadReport, Log, TopicPartition};
+use kseg_log::diagnostics::LoadReport;
+use kseg_log::internal::store::{ClosedLog, StoreLog};
+use kseg_log::{Isolation, Log, TopicPartition};
 
 use crate::topics::catalog::Catalog;
 use crate::write::queue::OnDamage;

@@ -1,6 +1,6 @@
 //! Selection of a record's partition.
 
-use kseg_log::own_files::murmur2;
+use kseg_log::internal::own_files::murmur2;
 
 use crate::sync::{AtomicUsize, Ordering};
 

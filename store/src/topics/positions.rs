@@ -31,10 +31,10 @@ use crate::write::save::{Save, Saved, Saves, Table};
 use crate::{Ack, Error, Result, TopicConfig};
 
 use kseg_log::Offset;
-use kseg_log::store_api::collect_map;
+use kseg_log::internal::store::collect_map;
 
 /// The internal topic. The first save creates it.
-pub const TOPIC: &str = kseg_log::own_files::POSITIONS_TOPIC;
+pub const TOPIC: &str = kseg_log::internal::own_files::POSITIONS_TOPIC;
 
 /// The doubts that a loss has left when the store was opened.
 #[derive(Default)]

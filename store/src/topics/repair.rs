@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use kseg_log::own_files::POSITIONS_TOPIC;
+use kseg_log::internal::own_files::POSITIONS_TOPIC;
+use kseg_log::internal::store::{ErrorClass, StoreDir};
 use kseg_log::repair::unattended::{Extent, limit_saved_files, repair_unopened};
 use kseg_log::repair::{Step, StepKind};
-use kseg_log::store_api::{ErrorClass, StoreDir};
 use kseg_log::{Log, TopicPartition};
 
 use super::catalog::Catalog;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_cleaner::{Cleaner, Host, Manager, Rules, Sections, Space};
+use kseg_cleaner::internal::{Host, Rules, Sections, Space};
+use kseg_cleaner::{Cleaner, Manager};
 use kseg_format::{Offset, Timestamp};
 use kseg_log::{Log, LogConfig, TopicPartition};
 

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kseg_log::store_api::StoreLog;
+use kseg_log::internal::store::StoreLog;
 use kseg_log::{Log, Offset};
 
 use crate::convert::at_offset;

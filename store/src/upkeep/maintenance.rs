@@ -26,10 +26,10 @@ use std::time::Duration;
 
 use kseg_cleaner::{Manager, ManagerOptions};
 use kseg_format::{Offset, Uuid};
-use kseg_io_backends::as_background;
-use kseg_log::store_api::ErrorClass;
-use kseg_log::store_api::StoreLog;
-use kseg_log::{Log, LogConfig, Scheduler, SystemClock, TopicPartition};
+use kseg_io_backends::internal::as_background;
+use kseg_log::internal::store::{ErrorClass, StoreLog};
+use kseg_log::runtime::{Scheduler, SystemClock};
+use kseg_log::{Log, LogConfig, TopicPartition};
 
 use super::compaction::{self, Need, Needs};
 use super::repair::{Repairs, repair_known};

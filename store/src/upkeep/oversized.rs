@@ -4,8 +4,8 @@
 use std::ops::Range;
 
 use kseg_format::{Batches, Offset};
-use kseg_log::cleanup::SealedSegment;
-use kseg_log::{Finished, Isolation, Log};
+use kseg_log::cleanup::{Finished, SealedSegment};
+use kseg_log::{Isolation, Log};
 
 use crate::topics::retention::SEGMENT_BYTES_MIN;
 use crate::upkeep::deletion::{RECLAIM_BYTES, deleted_bytes};

@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use kseg_log::internal::store::StoreDir;
 use kseg_log::repair::unattended::Extent;
-use kseg_log::store_api::StoreDir;
 use kseg_log::{Offset, TopicPartition};
 
 use crate::sync::block_on;

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use kseg_format::{Offset, OwnedHeader, OwnedRecord, Timestamp};
 use kseg_log::BatchWriter;
-use kseg_log::{Clock, SystemClock};
+use kseg_log::runtime::{Clock, SystemClock};
 
 use crate::error::Result;
 

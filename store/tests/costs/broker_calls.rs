@@ -9,7 +9,8 @@ use kseg_format::{
     Sequence, Timestamp, testing,
 };
 use kseg_io_backends::{Backend, Metered};
-use kseg_log::{Isolation, Log, LogDir, LogDirOptions, ManualClock, TopicPartition};
+use kseg_log::runtime::ManualClock;
+use kseg_log::{Isolation, Log, LogDir, LogDirOptions, TopicPartition};
 
 use crate::cost::Count::{Calls, Syncs};
 use crate::table::Dimension::{Aborts, Epochs, OpenTransactions, Producers, Unreplicated};

@@ -11,7 +11,8 @@ use kseg_format::{
 };
 use kseg_io_backends::{Backend, Metered};
 use kseg_log::read::TimestampQuery;
-use kseg_log::{Isolation, Log, LogDir, LogDirOptions, SystemClock, TopicPartition};
+use kseg_log::runtime::SystemClock;
+use kseg_log::{Isolation, Log, LogDir, LogDirOptions, TopicPartition};
 
 use crate::cost::Count::{Calls, Syncs, Writebacks};
 use crate::table::Dimension::{Partitions, SegmentBytes, Segments};

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::try_join_all;
 use kseg_io_backends::Metered;
-use kseg_io_backends::env::simulation;
+use kseg_io_backends::internal::env::simulation;
 use kseg_store::{Durability, Partition, ReadOnlyPartition, Record, Store, Tail, Topic, TopicConfig};
 
 use crate::cost::Count::{Calls, Syncs, Writebacks};

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::env::{self, simulation};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::simulation;
 use kseg_io_backends::{Metered, PowerLoss};
 use kseg_store::StoreBuilder;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kseg_format::Uuid;
 use kseg_io_backends::Metered;
-use kseg_io_backends::env::simulation;
+use kseg_io_backends::internal::env::simulation;
 use kseg_log::{LogConfig, LogDir, LogDirOptions, LogManager, TopicPartition};
 
 use crate::table::Dimension::Partitions;

@@ -6,8 +6,9 @@ use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::FutureExt;
-use kseg_io_backends::env::simulation::block_on;
-use kseg_io_backends::env::{self, RwLock};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::RwLock;
+use kseg_io_backends::internal::env::simulation::block_on;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered, Moment, Watched};
 use kseg_store::{Codec, Durability, Error, Partition, Record, Store, TopicConfig};
 

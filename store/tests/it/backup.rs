@@ -261,7 +261,8 @@ fn crashed_store_is_backed_up_with_its_journal_and_left_unchanged() {
         let mut replays = 0;
         for loss in crate::journal::losses(1).into_iter().chain([Loss::Everything]) {
             let crashed: Arc<dyn Backend> = Arc::new(disk.after(loss));
-            let journalled = kseg_log::file_scan::only_in_journal(&*crashed, "/store/events-1".as_ref());
+            let journalled =
+                kseg_log::internal::inspect::only_in_journal(&*crashed, "/store/events-1".as_ref());
             replays += usize::from(journalled.unwrap().is_some());
             let before = files(&*crashed, "/store");
             back_up_directory(&crashed).unwrap();

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::executor::block_on;
-use kseg_io_backends::env::{self, Instant};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::Instant;
 use kseg_io_backends::{Call, Faulty, Loss, PowerLoss};
 use kseg_store::{Ack, Backend, ErrorKind, Health, Partition, Record, Store, TopicConfig};
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kseg_io_backends::{Call, Fault, Faulty, Metered, env};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::{Call, Fault, Faulty, Metered};
 use kseg_store::testing::simulate;
 use kseg_store::{Consumer, ErrorKind, Record, Result, Store, Topic, TopicConfig};
 

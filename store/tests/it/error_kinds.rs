@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kseg_io_backends::env::simulation::block_on;
+use kseg_io_backends::internal::env::simulation::block_on;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
 use kseg_store::{Error, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 

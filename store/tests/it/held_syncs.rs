@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use kseg_format::{LeaderEpoch, Origin, testing};
 use kseg_io_backends::{Backend, Call, Faulty};
-use kseg_log::{Log, LogDir, LogDirOptions, OpenOptions, ThreadScheduler, TopicPartition};
+use kseg_log::runtime::ThreadScheduler;
+use kseg_log::{Log, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 use kseg_store::{Partition, Record, Store, TopicConfig};
 
 use crate::topics::{append, builder, eventually, first, memory};

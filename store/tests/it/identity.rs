@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kseg_io_backends::{Backend, Call, Loss, Moment, PowerLoss, Watched, env};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::{Backend, Call, Loss, Moment, PowerLoss, Watched};
 use kseg_log::repair::{Repair, StepKind};
 use kseg_log::verify::{Problem, Verifier};
 use kseg_log::{BatchWriter, LogDir, LogDirOptions, Offset, TopicPartition};

@@ -10,7 +10,8 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss, env};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_store::{Durability, Error, Record, Store, TopicConfig};
 
 use crate::examples::in_child;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_format::Batches;
-use kseg_io_backends::{Backend, Call, Metered, env};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::{Backend, Call, Metered};
 use kseg_store::{Record, Store, TopicConfig};
 
 use crate::topics::{first, memory, simulated};

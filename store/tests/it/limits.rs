@@ -8,11 +8,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::checkpoint::checkpoint_files::{
+    CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS,
+};
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, StdBackend};
 use kseg_log::append::WriterOptions;
-use kseg_log::{BatchWriter, Log, LogConfig, LogDir, LogDirOptions, OffsetCheckpoint, OpenOptions};
+use kseg_log::directory::OffsetCheckpoint;
+use kseg_log::{BatchWriter, Log, LogConfig, LogDir, LogDirOptions, OpenOptions};
 use kseg_store::{Error, Record, Store, TopicConfig};
 
 use crate::own_process::with_memory;
@@ -320,9 +323,10 @@ mod compressed {
     use bytes::BytesMut;
     use futures::StreamExt;
     use futures::executor::block_on;
+    use kseg_format::internal::RecordCursor;
     use kseg_format::legacy::{self, LegacyOptions, LegacyRecord};
     use kseg_format::{
-        Batch, BatchOptions, Codec, LeaderEpoch, Magic, Origin, RecordBatchBuilder, RecordCursor, Timestamp,
+        Batch, BatchOptions, Codec, LeaderEpoch, Magic, Origin, RecordBatchBuilder, Timestamp,
     };
     use kseg_log::Isolation;
     use kseg_store::StoredRecord;

@@ -3,11 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::{Batches, CleanShutdown, crc32c_append};
+use kseg_format::metadata_files::CleanShutdown;
+use kseg_format::{Batches, crc32c_append};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
+use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::repair::{Repair, Trim};
 use kseg_log::verify::Verifier;
-use kseg_log::{ConfigResolver, ConfigSources, Log, LogDir, LogDirOptions, Offset, TopicPartition};
+use kseg_log::{Log, LogDir, LogDirOptions, Offset, TopicPartition};
 use kseg_store::{ErrorKind, Health, Record, Store, TopicConfig};
 
 use crate::read::{append, append_segments, open, small_segments};
@@ -52,7 +54,7 @@ fn killed() -> Arc<PowerLoss> {
     partition.save_position("consumer", 4).unwrap();
 
     let killed = Arc::new(disk.after(Loss::Nothing));
-    assert!(kseg_log::file_scan::only_in_journal(&*killed, "/data/t-0".as_ref()).unwrap().is_some());
+    assert!(kseg_log::internal::inspect::only_in_journal(&*killed, "/data/t-0".as_ref()).unwrap().is_some());
     killed
 }
 

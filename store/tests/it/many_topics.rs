@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss};
-use kseg_log::{ConfigResolver, ConfigSources, LogDir, LogDirOptions};
+use kseg_log::config::{ConfigResolver, ConfigSources};
+use kseg_log::{LogDir, LogDirOptions};
 use kseg_store::{Backend, Durability, Partition, Record, Result, Store, TopicConfig};
 
 use crate::real_store;

@@ -5,8 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::env::simulation::block_on;
-use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss, env};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::simulation::block_on;
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_store::{Durability, Error, Partition, Store, TopicConfig};
 
 use crate::topics::{append, builder, first, memory, open, settle, simulated, with_fixed_schedule};

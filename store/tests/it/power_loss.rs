@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kseg_io_backends::{AppendPlan, Backend, Loss, PowerLoss};
+use kseg_io_backends::custom::AppendPlan;
+use kseg_io_backends::{Backend, Loss, PowerLoss};
 use kseg_store::{Durability, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use crate::losses::remove_evidence;

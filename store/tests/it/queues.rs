@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake};
 use std::time::Duration;
 
-use kseg_io_backends::env::simulation::block_on;
-use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss, env};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::simulation::block_on;
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_store::{Ack, Codec, Durability, Error, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use crate::journal::losses;

@@ -85,7 +85,8 @@ fn records_keep_their_fields_and_print_escaped() {
 
 #[test]
 fn a_stored_record_is_appended_elsewhere_unchanged() {
-    use kseg_log::{BatchWriter, LogDir, LogDirOptions, Timestamp, TopicPartition, WriterOptions};
+    use kseg_log::record::Timestamp;
+    use kseg_log::{BatchWriter, LogDir, LogDirOptions, TopicPartition, WriterOptions};
     let backend = memory();
     open(backend.clone(), TopicConfig::new()).0.close().unwrap();
     let dir = LogDir::open_replica("/data", LogDirOptions::new(backend.clone())).unwrap();

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
-use kseg_log::file_scan::image::DirSnapshot;
+use kseg_log::Log;
+use kseg_log::internal::inspect::DirSnapshot;
+use kseg_log::read::ReadError;
 use kseg_log::verify::{Finding, Problem, Severity, Verifier};
-use kseg_log::{Log, ReadError};
 use kseg_store::{ErrorKind, Record, Result, Store, TopicConfig};
 use parking_lot::Mutex;
 

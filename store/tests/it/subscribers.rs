@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt};
-use kseg_io_backends::env::simulation::block_on;
+use kseg_io_backends::internal::env::simulation::block_on;
 use kseg_io_backends::{Call, Metered};
 use kseg_store::{Durability, Error, Partition, Record, RecordStream, StoredRecord, TopicConfig};
 

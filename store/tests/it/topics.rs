@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::env::{self, Instant, simulation};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::{Instant, simulation};
 use kseg_log::{LogConfig, LogDir, LogDirOptions, TopicPartition};
 use kseg_store::{Backend, Codec, Durability, Error, Partition, Record, Store, StoreBuilder, TopicConfig};
 

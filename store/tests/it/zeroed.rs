@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use kseg_io_backends::{AppendPlan, Call, Fault, Faulty, OpenHow, PowerLoss};
+use kseg_io_backends::custom::AppendPlan;
+use kseg_io_backends::{Call, Fault, Faulty, OpenHow, PowerLoss};
 use kseg_store::{Partition, Record, Result, Store, TopicConfig};
 
 use crate::own_process::passed_in_own_process;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use kseg_io_backends::env;
+use kseg_io_backends::internal::env;
 use kseg_store::{Ack, Error, ErrorKind};
 
 use crate::calls::{Called, Caller, Halt, Handle, either};

@@ -7,7 +7,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use fastrand::Rng;
-use kseg_io_backends::env::{self, simulation::block_on};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::simulation::block_on;
 use kseg_store::{Codec, Durability, Error, ErrorKind, Partition, Store, Topic};
 
 use crate::coverage::RarePath;

@@ -65,7 +65,7 @@ pub(crate) fn for_each_seed(seeds: Range<u64>, passes: &(dyn Fn(u64) -> bool + S
     let remaining = Mutex::new(seeds);
 
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    kseg_io_backends::env::on_threads(threads, &|| {
+    kseg_io_backends::internal::env::on_threads(threads, &|| {
         for seed in std::iter::from_fn(|| remaining.lock().next()) {
             if !passes(seed) && stops_early {
                 *remaining.lock() = 0..0;

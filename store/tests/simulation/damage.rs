@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use fastrand::Rng;
-use kseg_format::PartitionMetadata;
+use kseg_format::metadata_files::PartitionMetadata;
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, Through};
 
 use crate::coverage::RarePath;

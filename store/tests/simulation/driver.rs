@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use fastrand::Rng;
-use kseg_io_backends::env::simulation::{self, block_on};
-use kseg_io_backends::env::{self, JoinHandle};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::simulation::block_on;
+use kseg_io_backends::internal::env::{JoinHandle, simulation};
 use kseg_log::repair::{Repair, StepKind};
 use kseg_store::{Error, ErrorKind, Store, TopicConfig};
 

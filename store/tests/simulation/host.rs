@@ -6,7 +6,9 @@ use std::task::Waker;
 use std::time::Duration;
 
 use fastrand::Rng;
-use kseg_io_backends::{AppendPlan, Backend, Call, Fault, Faulty, IoError, Kind, Loss, PowerLoss, env};
+use kseg_io_backends::custom::AppendPlan;
+use kseg_io_backends::internal::env;
+use kseg_io_backends::{Backend, Call, Fault, Faulty, IoError, Kind, Loss, PowerLoss};
 use kseg_store::{Error, ErrorKind};
 
 use crate::coverage::RarePath;

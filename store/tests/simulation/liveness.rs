@@ -18,8 +18,9 @@ use std::panic::catch_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::env::simulation::{self, DESCRIPTOR_LIMIT};
-use kseg_io_backends::env::{self, Instant};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::simulation::DESCRIPTOR_LIMIT;
+use kseg_io_backends::internal::env::{Instant, simulation};
 use parking_lot::Mutex;
 
 use self::device::Device;

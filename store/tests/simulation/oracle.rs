@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 use std::time::SystemTime;
 
-use kseg_io_backends::env;
+use kseg_io_backends::internal::env;
 use kseg_store::Durability;
 use kseg_store::{Loss, PositionLoss};
 

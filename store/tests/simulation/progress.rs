@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::env::{self, simulation};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::simulation;
 use kseg_store::{Error, Health, StoredRecord};
 
 use crate::calls::{Called, Caller, Halt, Handle, Program};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use kseg_io_backends::env::Instant;
+use kseg_io_backends::internal::env::Instant;
 use kseg_store::{Error, ErrorKind, Store};
 use parking_lot::{Mutex, MutexGuard};
 

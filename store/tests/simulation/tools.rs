@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use kseg_io_backends::env::{self, JoinHandle, simulation};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::{JoinHandle, simulation};
 use kseg_io_backends::{Backend, IoError, Kind, Loss, PowerLoss};
 use kseg_log::repair::StepKind;
 use kseg_log::repair::unattended::repair_store;

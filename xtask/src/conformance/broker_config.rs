@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use kseg_io_backends::StdBackend;
-use kseg_log::{ClusterMetadata, ConfigOrigin, ConfigResolver, ConfigSources};
+use kseg_log::config::{ClusterMetadata, ConfigOrigin, ConfigResolver, ConfigSources};
 use serde_json::{Value, json};
 
 use super::broker::{Broker, request};
@@ -211,7 +211,7 @@ fn snapshots(log: &Path) -> Result<Vec<PathBuf>, String> {
 
 #[cfg(test)]
 mod tests {
-    use kseg_format::{MetaProperties, PartitionMetadata};
+    use kseg_format::metadata_files::{MetaProperties, PartitionMetadata};
 
     use super::super::{broker_folders, scenario};
     use super::*;

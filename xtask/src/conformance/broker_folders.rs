@@ -9,8 +9,10 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flate2::read::GzDecoder;
-use kseg_format::{AbortedTransaction, BatchHeader, Batches, Offset, Record, Timestamp, TimestampType};
-use kseg_log::{Isolation, Log, LogDir, LogDirOptions, TimestampQuery, TopicPartition};
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{BatchHeader, Batches, Offset, Record, Timestamp, TimestampType};
+use kseg_log::read::TimestampQuery;
+use kseg_log::{Isolation, Log, LogDir, LogDirOptions, TopicPartition};
 use serde_json::{Value, json};
 
 use super::scenario;

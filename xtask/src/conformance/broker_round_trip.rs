@@ -9,9 +9,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use kseg_format::{MetaProperties, PartitionMetadata, TopicPartition};
+use kseg_format::TopicPartition;
+use kseg_format::metadata_files::{MetaProperties, PartitionMetadata};
 use kseg_io_backends::StdBackend;
-use kseg_log::{LoadOptions, Log, LogDir, LogDirOptions};
+use kseg_log::directory::LoadOptions;
+use kseg_log::{Log, LogDir, LogDirOptions};
 use serde_json::{Map, Value, json};
 
 use super::broker::{Broker, CODECS, check_clean_load, request};

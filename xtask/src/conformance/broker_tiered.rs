@@ -5,7 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_io_backends::StdBackend;
-use kseg_log::{ConfigSources, LogDir, LogDirOptions, TopicPartition};
+use kseg_log::config::ConfigSources;
+use kseg_log::{LogDir, LogDirOptions, TopicPartition};
 use serde_json::{Value, json};
 
 use super::broker::{Broker, request};

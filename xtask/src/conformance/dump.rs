@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kseg_format::AbortedTransaction;
+use kseg_format::transaction_index::AbortedTransaction;
 use serde_json::{Value, json};
 
 use super::broker_folders;

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use kseg_format::{BatchOptions, Batches, LeaderEpoch, Offset, Origin, RecordBatchBuilder, Timestamp};
 use kseg_io_backends::{Backend, BackendSpec};
-use kseg_log::{Isolation, Log, LogConfig, LogDir, LogDirOptions, TopicPartition, TransactionVersion};
+use kseg_log::broker::TransactionVersion;
+use kseg_log::{Isolation, Log, LogConfig, LogDir, LogDirOptions, TopicPartition};
 
 use super::Rng;
 use crate::{Outcome, shell};

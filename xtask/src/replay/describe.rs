@@ -3,9 +3,10 @@
 
 use std::borrow::Cow;
 
+use kseg_format::framing::{Framed, frame};
 use kseg_format::{
-    Batch, Batches, DecodeError, Framed, HEADER_UP_TO_MAGIC, LeaderEpoch, Magic, Offset, ProducerEpoch,
-    ProducerId, Record, Sequence, Timestamp, TimestampType, frame,
+    Batch, Batches, DecodeError, HEADER_UP_TO_MAGIC, LeaderEpoch, Magic, Offset, ProducerEpoch, ProducerId,
+    Record, Sequence, Timestamp, TimestampType,
 };
 use serde_json::{Map, Value, json};
 

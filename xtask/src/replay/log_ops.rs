@@ -6,11 +6,12 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use kseg_format::{LeaderEpoch, Offset, Origin, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use kseg_io_backends::Backend;
-use kseg_log::{
-    AbortedTransaction, AppendInfo, ConfigError, Error, Isolation, Log, LogConfig, OpenOptions,
-    ProducerBatch, ProducerInfo, SegmentState, TimestampQuery, TransactionRequest, TransactionVersion,
-    VerificationGuard,
-};
+use kseg_log::append::AppendInfo;
+use kseg_log::broker::{ProducerBatch, TransactionRequest, TransactionVersion, VerificationGuard};
+use kseg_log::config::ConfigError;
+use kseg_log::diagnostics::{ProducerInfo, SegmentState};
+use kseg_log::read::{AbortedTransaction, TimestampQuery};
+use kseg_log::{Error, Isolation, Log, LogConfig, OpenOptions};
 use serde_json::{Map, Value, json};
 
 use super::clean;

@@ -18,7 +18,9 @@ use std::io::{BufRead, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_log::{Clock, Log, VerificationGuard};
+use kseg_log::Log;
+use kseg_log::broker::VerificationGuard;
+use kseg_log::runtime::Clock;
 use serde_json::{Value, json};
 
 use crate::Outcome;

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use kseg_log::{Clock, Scheduler, Task};
+use kseg_log::runtime::{Clock, Scheduler, Task};
 
 /// The clock and scheduler shared by all logs in a scenario.
 ///
@@ -82,7 +82,7 @@ impl fmt::Debug for Time {
 mod tests {
     use std::sync::{Arc, Mutex};
 
-    use kseg_log::{Clock, Scheduler};
+    use kseg_log::runtime::{Clock, Scheduler};
 
     use super::Time;
 

@@ -16,14 +16,14 @@ use self::parts::Parts;
 const ORDERS: &[(&str, &str)] = &[
     (
         "log/src",
-        "guides > old_paths > api, repair > verify > everyday, manager, model, store_api > dir, standalone > record_reader, commit, opening \
+        "guides, internal > api, repair > verify > everyday, manager, model, store_api > dir, standalone > record_reader, commit, opening \
          > read_only > journal > gap, partition, rolling > dir_shared, chunk > manifest, space_needs \
          > producer, leader_epoch, config > topic_name, own_files, file_limits \
          > runtime > error > order, sync",
     ),
     (
         "store/src",
-        "guides > archive_parts, testing > open > backup > read > handles > upkeep > topics > write > space > tasks, convert, recent > error > sync",
+        "guides > internal, testing > open > backup > read > handles > upkeep > topics > write > space > tasks, convert, recent > error > sync",
     ),
     (
         "benches/src",
@@ -32,7 +32,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "io-backends/src",
-        "guides, custom > testing > spec > engine > group > append > file_limit, file_name, persist, slot_file > backend > os > ticket > op > append_plan, align > error > escape, sync, units",
+        "guides, custom, internal > testing > spec > engine > group > append > file_limit, file_name, persist, slot_file > backend > os > ticket > op > append_plan, align > error > escape, sync, units",
     ),
 ];
 

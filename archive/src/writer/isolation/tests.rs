@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
-use kseg_store::archive_parts::{Cut, Directory, Source};
+use kseg_store::internal::{Cut, Directory, Source};
 use kseg_store::{Record, Store};
 
 use super::{CHANGING_ATTEMPTS, readable_cut};

@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use fastrand::Rng;
-use kseg_io_backends::{Faulty, Loss, PowerLoss, env};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::{Faulty, Loss, PowerLoss};
 use kseg_log::verify::{Problem, Verifier};
 use kseg_store::{Durability, Record, Result, Store};
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use kseg_io_backends::{PowerLoss, env};
+use kseg_io_backends::PowerLoss;
+use kseg_io_backends::internal::env;
 use kseg_store::{Store, TopicConfig};
 
 use crate::fixture::{PART_BYTES, VALUE_BYTES, assert_records, fill, partition};

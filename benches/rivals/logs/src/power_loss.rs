@@ -12,7 +12,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kseg_journal::FILE_NAMES;
+use kseg_journal::internal::FILE_NAMES;
 use kseg_store::{Partition, Record, TopicConfig};
 use rustix::fs::{Advice, SeekFrom, fadvise, seek, syncfs};
 use rustix::io::Errno;

@@ -12,7 +12,8 @@ use bytes::Bytes;
 use futures::executor::block_on_stream;
 use futures::{StreamExt, stream};
 use hdrhistogram::Histogram;
-use kseg_io_backends::{Backend, BareReads, Op, OpenHow, bare_ring, write_all};
+use kseg_io_backends::internal::{BareReads, bare_ring};
+use kseg_io_backends::{Backend, Op, OpenHow, write_all};
 use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
 use rustix::fs::{Advice, Mode, OFlags};
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use kseg_io_backends::Backend;
-use kseg_log::{OpenOptions, ThreadScheduler};
+use kseg_log::OpenOptions;
+use kseg_log::runtime::ThreadScheduler;
 
 use super::load::Topic;
 use super::topics::Topics;

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use kseg_cleaner::{Cleaner, CleanerOptions, Dirty, Pace};
 use kseg_format::{BatchOptions, Batches, LeaderEpoch, Offset, Origin, RecordBatchBuilder, Timestamp};
-use kseg_io_backends::env::{self, Mutex};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::Mutex;
 use kseg_log::cleanup::{Finished, Replacement, SealedSegment};
-use kseg_log::{BatchWriter, Error, Fetch, Isolation, Log};
+use kseg_log::read::Fetch;
+use kseg_log::{BatchWriter, Error, Isolation, Log};
 
 use super::model::{Model, Record};
 use super::{Life, below};

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_format::{LeaderEpoch, Origin, testing};
-use kseg_io_backends::env::{self, simulation};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::simulation;
 use kseg_io_backends::{Backend, Faulty, MemoryBackend};
 use kseg_log::config::BrokerConfig;
-use kseg_log::{Log, LogDir, LogDirOptions, OpenOptions, ThreadScheduler, TopicPartition};
+use kseg_log::runtime::ThreadScheduler;
+use kseg_log::{Log, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 
 use super::below;
 

@@ -19,7 +19,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_format::{LeaderEpoch, Offset};
-use kseg_io_backends::env::{self, Mutex};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::Mutex;
 
 use self::history::Committed;
 use self::node::{Machine, Node, Setup};

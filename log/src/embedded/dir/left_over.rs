@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::Offset;
 use kseg_io_backends::Backend;
-use kseg_segment::{FileKind, Suffix, file_name, unused_cut_name};
+use kseg_segment::internal::unused_cut_name;
+use kseg_segment::{FileKind, Suffix, file_name};
 use tracing::warn;
 
 use crate::error::Result;

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::{CleanShutdown, TopicPartition};
+use kseg_format::TopicPartition;
+use kseg_format::metadata_files::CleanShutdown;
 use kseg_io_backends::{Backend, Held};
 
 use super::replay::{Losses, OnDamage};

@@ -99,7 +99,8 @@ impl StoreFiles {
             snapshot = snapshot.assume_store(backend)?;
         }
 
-        let is_of_journal = |entry: &Entry| kseg_journal::FILE_NAMES.iter().any(|name| entry.name == *name);
+        let is_of_journal =
+            |entry: &Entry| kseg_journal::internal::FILE_NAMES.iter().any(|name| entry.name == *name);
         Ok(StoreFiles {
             had_journal: snapshot.entries()?.iter().any(is_of_journal),
             has_marker,

@@ -32,11 +32,11 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{OpenHow, Verdict};
 use kseg_journal::Event;
-use kseg_segment::{persist_marked, unused_cut_name};
+use kseg_segment::internal::{persist_marked, unused_cut_name};
 
 use crate::embedded::journal::parked;
 use crate::embedded::partition::restore::{Applied, PENDING_FILE, Restore, SideFile};
@@ -171,7 +171,7 @@ impl DirInner {
         let Some(free) = names.available_space(&self.path) else { return Ok(false) };
 
         let mut size = 0;
-        for name in kseg_journal::FILE_NAMES {
+        for name in kseg_journal::internal::FILE_NAMES {
             size += names.stat(&self.path.join(name))?.map_or(0, |stat| stat.len);
         }
         Ok(free < space_for_repair(2 * size))
@@ -261,8 +261,8 @@ impl DirInner {
             }
         }
         // An atomic commit that is only in the page cache could be half applied when the power fails.
-        for path in kseg_journal::FILE_NAMES.map(|name| self.path.join(name)) {
-            for range in kseg_journal::unsynced_ranges(backend, &path)? {
+        for path in kseg_journal::internal::FILE_NAMES.map(|name| self.path.join(name)) {
+            for range in kseg_journal::internal::unsynced_ranges(backend, &path)? {
                 persist_marked(backend, &path, &*backend.open(&path, OpenHow::Write)?, range)?;
             }
         }
@@ -304,7 +304,7 @@ impl DirInner {
         debug_assert!(!self.store.journal.has_replayed(), "a log still needs the journal");
         self.shared.store.manifest.withdraw(Change::Journal(None))?;
         let names = self.options.backend.names();
-        for path in kseg_journal::FILE_NAMES.map(|name| self.path.join(name)) {
+        for path in kseg_journal::internal::FILE_NAMES.map(|name| self.path.join(name)) {
             if names.stat(&path)?.is_some() {
                 names.rename(&path, &unused_cut_name(names, &path)?)?;
             }

@@ -17,9 +17,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{TopicPartition, crc32c_append};
-use kseg_io_backends::{Backend, JobClass, Verdict, as_deferred};
+use kseg_io_backends::internal::{JobClass, as_deferred};
+use kseg_io_backends::{Backend, Verdict};
 
 use crate::embedded::dir_shared::resume::{ClosedLog, Due, Entry, Key, Table, record};
 use crate::embedded::partition::resume::UnsyncedPoint;

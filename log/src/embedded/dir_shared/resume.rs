@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut};
 use kseg_format::{Offset, Uuid, crc32c_append};
 use kseg_io_backends::Namespace;
-use kseg_segment::ResumePoint;
+use kseg_segment::internal::ResumePoint;
 
 use crate::error::Result;
 use crate::file_limits;

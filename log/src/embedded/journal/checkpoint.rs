@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use kseg_format::Uuid;
-use kseg_io_backends::{as_deferred, gives_way};
+use kseg_io_backends::internal::{as_deferred, gives_way};
 use kseg_journal::Journal;
 
 use super::stalled::{Stalled, first_error};

@@ -133,7 +133,7 @@ impl SharedJournal {
         self.shared.health.check()?;
 
         let appended =
-            kseg_journal::append_to_replayed(&*self.backend, &self.dir, entry).map_err(Error::from);
+            kseg_journal::internal::append_to_replayed(&*self.backend, &self.dir, entry).map_err(Error::from);
         drop(files);
 
         if appended.inspect_err(|error| self.shared.health.note(error))? {

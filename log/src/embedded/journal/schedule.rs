@@ -12,7 +12,7 @@
 use std::mem;
 use std::sync::Arc;
 
-use kseg_io_backends::JobClass;
+use kseg_io_backends::internal::JobClass;
 use kseg_journal::Journal;
 
 use super::SharedJournal;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kseg_format::Offset;
-use kseg_io_backends::as_deferred;
+use kseg_io_backends::internal::as_deferred;
 
 use super::{SharedJournal, for_each_log};
 use crate::embedded::partition::tail::{BLOCK_BYTES, Budget, Combine};

@@ -17,8 +17,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use kseg_format::internal::RecordCursor;
 use kseg_format::{
-    Batch, BatchHeader, BatchOptions, Batches, LeaderEpoch, Offset, Record, RecordBatchBuilder, RecordCursor,
+    Batch, BatchHeader, BatchOptions, Batches, LeaderEpoch, Offset, Record, RecordBatchBuilder,
 };
 use kseg_io_backends::{OpenHow, RawFile};
 

@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::path::Path;
 
-use kseg_format::{CleanShutdown, Offset, TopicPartition};
+use kseg_format::metadata_files::CleanShutdown;
+use kseg_format::{Offset, TopicPartition};
 
 use super::{Manifest, PartitionClaim, TopicClaim, codec};
 use crate::error::Result;

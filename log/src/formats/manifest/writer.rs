@@ -23,7 +23,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_format::{Offset, TopicPartition};
-use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, check_name, write_all};
+use kseg_io_backends::internal::check_name;
+use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, write_all};
 use kseg_journal::Mark;
 
 use super::codec::{self, HEADER_LEN};

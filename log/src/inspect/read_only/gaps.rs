@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, Timestamp};
 
 use super::event::ReadWarning;

@@ -5,7 +5,7 @@
 use kseg_format::{Offset, Timestamp};
 use kseg_index::TimeIndex;
 use kseg_io_backends::{Backend, IoError};
-use kseg_segment::is_time_index_stamp;
+use kseg_segment::internal::is_time_index_stamp;
 
 use super::file::{BufferedFile, field};
 use super::layout::SegmentFile;

@@ -129,7 +129,7 @@ pub fn find_batch_in(
 /// Returns the headers of the journal's files. They change before an entry is overwritten. Empty without a journal.
 pub fn journal_version(backend: &dyn Backend, root: &Path) -> Result<Vec<[u8; 32]>, IoError> {
     let mut headers = Vec::new();
-    for name in kseg_journal::FILE_NAMES {
+    for name in kseg_journal::internal::FILE_NAMES {
         let mut header = [0; 32];
         match backend.open(&root.join(name), OpenHow::Read) {
             Err(error) if error.verdict() == Verdict::Absent => continue,

@@ -8,8 +8,9 @@
 
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::RECOVERY_POINTS;
-use kseg_format::{CleanShutdown, Offset, Uuid};
+use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::metadata_files::CleanShutdown;
+use kseg_format::{Offset, Uuid};
 use kseg_journal::Mark;
 
 use super::cache::settled_stamps;
@@ -28,8 +29,8 @@ const SHARED_FILES: [&str; 7] = [
     TOPIC_CHANGES,
     TOPICS,
     RECOVERY_POINTS,
-    kseg_journal::FILE_NAMES[0],
-    kseg_journal::FILE_NAMES[1],
+    kseg_journal::internal::FILE_NAMES[0],
+    kseg_journal::internal::FILE_NAMES[1],
 ];
 
 /// The state of the files that decide whether a partition has lost records.

@@ -167,14 +167,15 @@ impl Summary {
     /// Summarizes the journal in `root`, if there is one.
     pub(crate) fn of(backend: &dyn Backend, root: &Path) -> Result<Option<Arc<Summary>>, IoError> {
         let mut files = Vec::new();
-        for name in kseg_journal::FILE_NAMES {
+        for name in kseg_journal::internal::FILE_NAMES {
             files.extend(version(backend, &root.join(name))?);
         }
         if files.is_empty() {
             return Ok(None);
         }
-        let is_left_over =
-            |snapshot: DirSnapshot| snapshot.left_over_files().contains(&kseg_journal::FILE_NAMES[0]);
+        let is_left_over = |snapshot: DirSnapshot| {
+            snapshot.left_over_files().contains(&kseg_journal::internal::FILE_NAMES[0])
+        };
         if DirSnapshot::load(backend, root).is_ok_and(is_left_over) {
             return Ok(None);
         }

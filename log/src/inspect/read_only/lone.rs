@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kseg_format::MetaProperties;
+use kseg_format::metadata_files::MetaProperties;
 use kseg_io_backends::Backend;
 
 use crate::own_files::{MANIFEST, ROLLING_CHECKPOINT, STATE, TOPICS};
@@ -18,7 +18,7 @@ pub fn has_own_checkpoint(backend: &dyn Backend, dir: &Path) -> bool {
 pub fn is_lone_log(backend: &dyn Backend, dir: &Path) -> bool {
     let lacks = |path: PathBuf| matches!(backend.names().stat(&path), Ok(None));
     let shared_files =
-        [MANIFEST, TOPICS, MetaProperties::FILE_NAME].into_iter().chain(kseg_journal::FILE_NAMES);
+        [MANIFEST, TOPICS, MetaProperties::FILE_NAME].into_iter().chain(kseg_journal::internal::FILE_NAMES);
 
     // A path such as `.` or a symbolic link can hide the data directory.
     let resolved = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());

@@ -7,8 +7,10 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS};
-use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid, parse_epochs};
+use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS};
+use kseg_format::checkpoint::parse_epochs;
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Kind};
 use kseg_segment::{FileKind, Suffix, file_name};
 

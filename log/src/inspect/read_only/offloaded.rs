@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::path::Path;
 
-use kseg_format::{CleanShutdown, Offset, Timestamp};
+use kseg_format::metadata_files::CleanShutdown;
+use kseg_format::{Offset, Timestamp};
 use kseg_io_backends::Backend;
 
 use super::event::{ReadError, ReadWarning};

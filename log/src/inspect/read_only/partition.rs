@@ -5,8 +5,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{CleanShutdown, Offset, TopicPartition, Uuid};
+use kseg_format::checkpoint::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::metadata_files::CleanShutdown;
+use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 use kseg_journal::Mark;
 use kseg_segment::RollingLog;

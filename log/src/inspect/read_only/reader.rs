@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Batch, BatchHeader, Offset, Timestamp, Uuid};
 use kseg_io_backends::{Backend, IoError};
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::header_positions::{ATTRIBUTES, CRC};
+use kseg_format::internal::header_positions::{ATTRIBUTES, CRC};
 use kseg_format::{BATCH_OVERHEAD, Offset};
 use kseg_io_backends::{Backend, IoError};
 
@@ -136,7 +136,7 @@ fn pattern_of_checksum(batch: &[u8]) -> Pattern {
     if difference == 0 {
         Pattern::Changed
     } else if difference.is_power_of_two()
-        || kseg_journal::changed_bit(difference, covered.len() as u64).is_some()
+        || kseg_journal::internal::changed_bit(difference, covered.len() as u64).is_some()
     {
         Pattern::LostSectorOrBit
     } else {

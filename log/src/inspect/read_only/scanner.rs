@@ -17,9 +17,8 @@ pub(crate) mod resync;
 
 use std::path::Path;
 
-use kseg_format::{
-    Batch, BatchChecksum, BatchHeader, CheckedBatch, DecodeError, Framed, NewerFormat, Offset, frame,
-};
+use kseg_format::framing::{Framed, frame};
+use kseg_format::{Batch, BatchChecksum, BatchHeader, CheckedBatch, DecodeError, NewerFormat, Offset};
 use kseg_io_backends::IoError;
 
 use super::event::ReadError;

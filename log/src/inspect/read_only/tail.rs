@@ -192,7 +192,7 @@ impl JournalView {
     /// Makes the entries durable that have been read, so that a power loss cannot remove records that a reader has seen.
     pub fn sync(&self, backend: &dyn Backend) -> Result<(), IoError> {
         use ErrorKind::{InvalidInput, NotFound, ReadOnlyFilesystem};
-        kseg_journal::FILE_NAMES.iter().try_for_each(|name| {
+        kseg_journal::internal::FILE_NAMES.iter().try_for_each(|name| {
             match backend.names().sync_file(&self.root.join(name)) {
                 // The records are in the segments, or on a medium without writers.
                 Err(error) if matches!(error.kind(), NotFound | InvalidInput | ReadOnlyFilesystem) => Ok(()),
@@ -257,7 +257,7 @@ impl JournalView {
             bytes,
             next: 0,
             places: places.into(),
-            path: self.root.join(kseg_journal::FILE_NAMES[0]),
+            path: self.root.join(kseg_journal::internal::FILE_NAMES[0]),
             ..Loaded::default()
         })
     }

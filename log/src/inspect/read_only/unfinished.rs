@@ -23,9 +23,10 @@
 use std::ffi::OsStr;
 use std::path::Path;
 
-use kseg_format::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{BatchHeader, Offset};
-use kseg_io_backends::{Backend, RawFile, unflushed_from};
+use kseg_io_backends::internal::unflushed_from;
+use kseg_io_backends::{Backend, RawFile};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use super::file::{BufferedFile, Result};

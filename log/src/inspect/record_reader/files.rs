@@ -7,8 +7,8 @@ use kseg_io_backends::{Backend, OpenHow};
 use tracing::warn;
 
 use crate::error::Error;
-use crate::inspect::read_only::file_scan::image::{BatchRuns, Run};
-use crate::inspect::read_only::file_scan::segments;
+use crate::inspect::read_only::reader::segments;
+use crate::inspect::read_only::runs::{BatchRuns, Run};
 use crate::inspect::read_only::{LogReader, ReadError, ReadEvent, ReadWarning};
 use crate::kafka::partition::Log;
 use crate::kafka::partition::metadata::read_topic_id;

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::Path;
 
-use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, Uuid};
 use kseg_io_backends::{Backend, IoError};
 use kseg_segment::{FileKind, parse_file_name};

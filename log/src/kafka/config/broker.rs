@@ -30,7 +30,7 @@ pub struct BrokerConfig {
     pub log_initial_task_delay_ms: i64,
     /// How often the high watermarks are written, in ms. Default: 5000. Range: any.
     pub replica_high_watermark_checkpoint_interval_ms: i64,
-    /// Has no effect and raises a warning if changed: a [`Scheduler`](crate::Scheduler) chooses its own threads.
+    /// Has no effect and raises a warning if changed: a [`Scheduler`](crate::runtime::Scheduler) chooses its own threads.
     /// Default: 10. Range: 1 and up.
     pub background_threads: i32,
     /// The idle time after which a producer's state expires, in ms. Default: 1 day (86400000). Range: 1 and

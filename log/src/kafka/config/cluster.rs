@@ -12,7 +12,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kseg_format::{MetaProperties, NewerFormat, Uuid, parse_properties};
+use kseg_format::metadata_files::{MetaProperties, parse_properties};
+use kseg_format::{NewerFormat, Uuid};
 use kseg_io_backends::Backend;
 
 use crate::error::{Error, Result};

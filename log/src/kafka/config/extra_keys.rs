@@ -16,7 +16,7 @@ pub(super) const DEFAULTS: [(&str, &str); 4] =
 impl LogConfig {
     /// The topic keys that have no field. Parsing checks their values, but a `LogConfig` does not keep them.
     ///
-    /// Set them on a topic, and read them with [`ResolvedConfig::get`](crate::ResolvedConfig::get). Only
+    /// Set them on a topic, and read them with [`ResolvedConfig::get`](crate::config::ResolvedConfig::get). Only
     /// `max.decompressed.message.bytes` has an effect. For a log without a topic, call
     /// [`Log::limit_record_size`](crate::Log::limit_record_size).
     pub const EXTRA_KEYS: &'static [&'static str] = &[RECORD_SIZE, COPY_LAG_MS, COPY_LAG_BYTES, DEAD_LETTERS];

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 
 use super::has_broker_files;

@@ -14,7 +14,7 @@
 //! These bytes are released, so they must not change. Do not add a fourth encoding: new data needs an explicit field and a
 //! new format version.
 
-use kseg_format::CleanShutdown;
+use kseg_format::metadata_files::CleanShutdown;
 
 // The checksum
 

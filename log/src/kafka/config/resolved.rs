@@ -37,7 +37,7 @@ pub enum ConfigOrigin {
     Topic,
     /// The configuration passed to [`get_or_create`](crate::LogDir::get_or_create).
     Partition,
-    /// An entry of [`ConfigSources::overrides`](crate::ConfigSources::overrides).
+    /// An entry of [`ConfigSources::overrides`](crate::config::ConfigSources::overrides).
     Override,
 }
 
@@ -57,7 +57,7 @@ impl fmt::Display for ConfigOrigin {
     }
 }
 
-/// The configuration of a topic or partition, as determined by a [`ConfigResolver`](crate::ConfigResolver).
+/// The configuration of a topic or partition, as determined by a [`ConfigResolver`](crate::config::ConfigResolver).
 #[derive(Clone, Debug, PartialEq)]
 pub struct ResolvedConfig {
     known: BTreeMap<&'static str, (String, ConfigOrigin)>,

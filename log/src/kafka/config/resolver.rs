@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Kind};
 
 use super::folder_ids::{FolderIds, IdOwners};

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::{CleanShutdown, MetaProperties, NewerFormat, parse_properties};
+use kseg_format::NewerFormat;
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties, parse_properties};
 use kseg_io_backends::Backend;
 
 use super::hidden_encodings::{has_own_broker_epoch, seal_in_marker};

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use kseg_format::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS};
-use kseg_format::{Offset, TopicPartition, parse_epochs, parse_offsets};
+use kseg_format::checkpoint::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS};
+use kseg_format::checkpoint::{parse_epochs, parse_offsets};
+use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 

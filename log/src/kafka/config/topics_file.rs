@@ -147,7 +147,8 @@ impl Entry {
     pub(super) fn into_topic(self, name: &str, defaults: &LogConfig) -> Result<Topic, String> {
         let refuse = |what: String| format!("topic {name}: {what}");
         check_topic_name(name).map_err(|e| refuse(e.to_string()))?;
-        let id = self.id.parse().map_err(|e: kseg_format::UuidError| refuse(e.to_string()))?;
+        let id =
+            self.id.parse().map_err(|e: kseg_format::metadata_files::UuidError| refuse(e.to_string()))?;
         if self.partitions < 1 {
             return Err(refuse(format!("{} partitions: expected at least 1", self.partitions)));
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::checkpoint::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 
 use super::{DirInner, LogDir};
 use crate::embedded::hooks;
@@ -88,12 +88,6 @@ impl LogDir {
     /// Returns the most recent error from the directory's background tasks.
     pub fn last_background_error(&self) -> Option<BackgroundError> {
         self.inner.background_errors.last()
-    }
-
-    /// The former name of [`last_background_error`](Self::last_background_error).
-    #[deprecated(note = "renamed to `last_background_error`")]
-    pub fn last_trouble(&self) -> Option<BackgroundError> {
-        self.last_background_error()
     }
 }
 

@@ -4,8 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{CheckpointError, Offset, TopicPartition};
+use kseg_format::checkpoint::CheckpointError;
+use kseg_format::checkpoint::checkpoint_files::{
+    CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS,
+};
+use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Namespace;
 
 use super::{DirInner, LogDir};

@@ -115,7 +115,7 @@ impl LogDir {
 }
 
 /// # Compaction: directory and timestamps
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+#[doc(hidden)]
 impl Log {
     /// Returns the identity of the log's data directory, or `None` if the log was not opened by a [`LogDir`].
     pub fn dir_anchor(&self) -> Option<&DirAnchor> {

@@ -2,11 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{
-    CleanShutdown, EpochEntry, LeaderEpoch, MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid,
-    print_epochs,
-};
+use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::checkpoint::{EpochEntry, print_epochs};
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties, PartitionMetadata};
+use kseg_format::{LeaderEpoch, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Entry, IoError, Kind, wait_all};
 use tracing::info;
 

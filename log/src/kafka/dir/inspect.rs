@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use kseg_format::PartitionMetadata;
-use kseg_format::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::metadata_files::PartitionMetadata;
 use kseg_io_backends::{Backend, Entry, Kind};
 use kseg_segment::{FileKind, parse_file_name};
 
@@ -63,12 +63,6 @@ impl LogDir {
         // A new file system contains `lost+found`.
         let empty = entries.iter().all(|entry| entry.name == "lost+found");
         Ok(if empty { DirContents::Empty } else { DirContents::Other })
-    }
-
-    /// The former name of [`inspect`](Self::inspect).
-    #[deprecated(note = "renamed to `inspect`")]
-    pub fn look(backend: &dyn Backend, path: &Path) -> Result<DirContents> {
-        Self::inspect(backend, path)
     }
 }
 

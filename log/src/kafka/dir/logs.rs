@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_io_backends::{Verdict, creating_together};
+use kseg_io_backends::Verdict;
+use kseg_io_backends::internal::creating_together;
 use tracing::warn;
 
 use super::checkpoints::Offsets;
@@ -260,7 +261,7 @@ impl DirInner {
         mode: RecoveryMode,
     ) -> Result<Arc<Log>> {
         if !self.clean {
-            kseg_segment::finish_evictions(&*self.options.backend, &self.folder(partition))?;
+            kseg_segment::internal::finish_evictions(&*self.options.backend, &self.folder(partition))?;
         }
         let claim = hooks::check_partition(self, partition)?;
         self.check_id(partition)?;

@@ -107,7 +107,7 @@ impl Log {
     }
 
     /// Returns whether the last retention pass stopped at a segment whose timestamp is still in the future. Does no I/O.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn is_retention_blocked(&self) -> bool {
         let config = self.config();
         config.cleanup_policy.delete

@@ -21,7 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::{CleanShutdown, MetaProperties, TopicPartition};
+use kseg_format::TopicPartition;
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
 use kseg_io_backends::{Backend, DirAnchor, Held, IoError, Kind, Namespace};
 use tracing::{info, warn};
 
@@ -135,7 +136,7 @@ impl LogDir {
         let clean = marker.is_some() || !has_partitions(snapshot.entries()?);
         if marker.is_none() {
             names.sync_ancestors(path)?;
-            kseg_segment::finish_evictions(&*options.backend, path)?;
+            kseg_segment::internal::finish_evictions(&*options.backend, path)?;
         }
         let (checkpoints, marks) = Checkpoints::read(names, path, marker.is_some())?;
 

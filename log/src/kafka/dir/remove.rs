@@ -6,7 +6,8 @@
 
 use std::sync::{Arc, Weak};
 
-use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::Kind;
 
 use super::folders::check_partition;
@@ -51,12 +52,6 @@ impl LogDir {
     /// Source: Kafka `LogManager.asyncDelete` with `isStray`.
     pub fn mark_stray(&self, partition: &TopicPartition) -> Result<bool> {
         Ok(self.inner.rename_away(partition, DirKind::Stray, true)?.is_some())
-    }
-
-    /// The former name of [`mark_stray`](Self::mark_stray).
-    #[deprecated(note = "renamed to `mark_stray`")]
-    pub fn set_aside(&self, partition: &TopicPartition) -> Result<bool> {
-        self.mark_stray(partition)
     }
 
     /// Reads the topic id from the partition's `partition.metadata`. Returns `None` if the file does not

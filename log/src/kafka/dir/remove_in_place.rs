@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use kseg_format::{PartitionMetadata, TopicPartition};
+use kseg_format::TopicPartition;
+use kseg_format::metadata_files::PartitionMetadata;
 use kseg_io_backends::{Backend, Entry, IoError, Namespace, Verdict};
 use tracing::{info, warn};
 

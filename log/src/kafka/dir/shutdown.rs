@@ -6,8 +6,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{CleanShutdown, TopicPartition};
+use kseg_format::TopicPartition;
+use kseg_format::checkpoint::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::metadata_files::CleanShutdown;
 use kseg_io_backends::{Kind, wait_all};
 use tracing::warn;
 
@@ -45,7 +46,7 @@ impl LogDir {
     ///
     /// Later calls fail with [`Error::ShutDown`], even if the shutdown failed. A second shutdown does
     /// nothing. Do not call this from one of the directory's callbacks, such as a
-    /// [`Compaction`](crate::Compaction) method.
+    /// [`Compaction`](crate::cleanup::Compaction) method.
     ///
     /// # Errors
     /// [`Error::Io`] if a checkpoint or the marker cannot be written. Logs that fail to close are listed in

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::checkpoint::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_io_backends::{Kind, group_size};
+use kseg_io_backends::Kind;
+use kseg_io_backends::internal::group_size;
 use tracing::warn;
 
 use super::{DirInner, LogDir};
@@ -74,12 +75,12 @@ impl LogDir {
         self.inner.find_topic(name)
     }
 
-    /// Returns [`ConfigResolver::is_broker_topic`](crate::ConfigResolver::is_broker_topic) without copying the [`resolver`](Self::resolver).
+    /// Returns [`ConfigResolver::is_broker_topic`](crate::config::ConfigResolver::is_broker_topic) without copying the [`resolver`](Self::resolver).
     pub fn is_broker_topic(&self, name: &str) -> bool {
         self.inner.config.lock().is_broker_topic(name)
     }
 
-    /// Returns the [effective configuration](crate::ResolvedConfig::effective) of a topic.
+    /// Returns the [effective configuration](crate::config::ResolvedConfig::effective) of a topic.
     /// [`resolver`](Self::resolver) shows which values are known.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kseg_format::Rejections;
+use kseg_format::validate::Rejections;
 
 use crate::error::Error;
 use crate::sync::{AtomicU64, Ordering};

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use kseg_format::{AbortedError, AbortedTransaction, Batch, BatchHeader, Offset, ProducerId};
+use kseg_format::transaction_index::{AbortedError, AbortedTransaction};
+use kseg_format::{Batch, BatchHeader, Offset, ProducerId};
 use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name, parse_file_name};
 use tracing::warn;
 

@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use kseg_format::{LeaderEpoch, LeaderRules, Levels, Offset};
+use kseg_format::validate::{LeaderRules, Levels};
+use kseg_format::{LeaderEpoch, Offset};
 use kseg_segment::Segment;
 
 use crate::error::Result;

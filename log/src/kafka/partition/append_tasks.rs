@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use kseg_io_backends::JobClass;
+use kseg_io_backends::internal::JobClass;
 
 use crate::runtime::scheduler::{Scheduler, Task, run_isolated};
 use crate::sync::{Mutex, ThreadId, current};

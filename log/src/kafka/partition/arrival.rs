@@ -15,7 +15,7 @@ use crate::kafka::partition::append_cache::AppendCache;
 use crate::kafka::partition::{Inner, Log, Writer};
 
 /// # Age of the active segment
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+#[doc(hidden)]
 impl Log {
     /// Returns whether the first batch of the active segment arrived at least `age_ms` ago. Not part of the stable API.
     ///

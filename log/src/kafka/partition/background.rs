@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_io_backends::{as_deferred, group_size};
+use kseg_io_backends::internal::{as_deferred, group_size};
 use kseg_segment::{FileKind, Segment, Suffix, file_name};
 use tracing::info;
 

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use kseg_format::header_positions::{BASE_OFFSET, EPOCH};
+use kseg_format::internal::header_positions::{BASE_OFFSET, EPOCH};
 use kseg_format::{
     BATCH_OVERHEAD, Batch, BatchOptions, Codec, EncodeError, LeaderEpoch, Offset, Origin, OwnedRecord,
     RecordBatchBuilder, Timestamp, TimestampType,

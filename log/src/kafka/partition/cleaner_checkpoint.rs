@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, RECOVERY_POINTS};
-use kseg_format::{Offset, print_offsets};
+use kseg_format::Offset;
+use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, RECOVERY_POINTS};
+use kseg_format::checkpoint::print_offsets;
 
 use crate::error::Result;
 use crate::kafka::partition::Inner;

@@ -1,7 +1,8 @@
 //! Appends of batches from untrusted clients, and the limits on a record.
 
 use bytes::BytesMut;
-use kseg_format::{Batches, Codec, LeaderEpoch, Origin, OwnedRecord, RecordBatchBuilder, ValidationError};
+use kseg_format::validate::ValidationError;
+use kseg_format::{Batches, Codec, LeaderEpoch, Origin, OwnedRecord, RecordBatchBuilder};
 
 use crate::error::{Error, PolicyReason, Result};
 use crate::kafka::config::RECORD_SIZE_MAX;
@@ -120,9 +121,8 @@ impl Inner {
     pub(super) fn check_record_sizes(&self, batches: &[u8], batch_limit: usize) -> Result<()> {
         match self.record_size_max() {
             RECORD_SIZE_MAX.. => Ok(()),
-            limit => {
-                kseg_format::check_record_sizes(batches, limit, batch_limit).map_err(|e| self.invalid(e))
-            }
+            limit => kseg_format::validate::check_record_sizes(batches, limit, batch_limit)
+                .map_err(|e| self.invalid(e)),
         }
     }
 }

@@ -70,7 +70,7 @@ impl Log {
 
     /// Returns the [size](Self::size) without the batches that were deleted before the log was opened, or since
     /// then by [`delete_records_before_durable`](Self::delete_records_before_durable). Does no I/O.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn readable_size(&self) -> u64 {
         let segments = self.inner.segments();
         segments.size().saturating_sub(self.inner.deleted_size(&segments).0)

@@ -9,8 +9,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{LeaderEpoch, Offset, print_epochs};
+use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::checkpoint::print_epochs;
+use kseg_format::{LeaderEpoch, Offset};
 use kseg_io_backends::{Op, OpenHow, Verdict};
 
 use crate::error::{Error, Result};

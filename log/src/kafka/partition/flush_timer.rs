@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kseg_io_backends::JobClass;
+use kseg_io_backends::internal::JobClass;
 
 use crate::error::Error;
 use crate::kafka::config::LogConfig;

@@ -7,7 +7,8 @@
 use std::mem;
 use std::sync::Arc;
 
-use kseg_io_backends::{Kind, Ticket, Verdict, group_size};
+use kseg_io_backends::internal::group_size;
+use kseg_io_backends::{Kind, Ticket, Verdict};
 use kseg_segment::Segment;
 
 use crate::embedded::hooks;

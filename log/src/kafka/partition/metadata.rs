@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use kseg_format::{PartitionMetadata, Uuid};
+use kseg_format::Uuid;
+use kseg_format::metadata_files::PartitionMetadata;
 use kseg_io_backends::Backend;
 
 use crate::error::Result;

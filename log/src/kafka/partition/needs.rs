@@ -5,8 +5,10 @@
 use std::path::Path;
 
 use bytes::{Buf, BufMut};
-use kseg_format::{Offset, decode_snapshot};
-use kseg_io_backends::{Backend, SlotFile, Slots};
+use kseg_format::Offset;
+use kseg_format::producer_snapshot::decode_snapshot;
+use kseg_io_backends::Backend;
+use kseg_io_backends::internal::{SlotFile, Slots};
 
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::mode::Mode;

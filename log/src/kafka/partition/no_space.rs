@@ -7,7 +7,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::{Offset, SnapshotEntry, encode_snapshot};
+use kseg_format::Offset;
+use kseg_format::producer_snapshot::{SnapshotEntry, encode_snapshot};
 use kseg_segment::{FileKind, Segment, Suffix, file_name};
 
 use crate::embedded::hooks;

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{CheckpointError, Offset, TopicPartition, parse_offsets, print_offsets};
+use kseg_format::checkpoint::checkpoint_files::{
+    CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS,
+};
+use kseg_format::checkpoint::{CheckpointError, parse_offsets, print_offsets};
+use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Namespace;
 use tracing::warn;
 

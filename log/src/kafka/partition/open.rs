@@ -49,8 +49,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{Offset, TopicPartition, parse_epochs};
+use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::checkpoint::parse_epochs;
+use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Backend, DirAnchor, Held, Kind, OpenHow, Verdict};
 use kseg_segment::FileKind;
 use tracing::info;

@@ -11,7 +11,8 @@
 use std::sync::{Arc, Weak};
 
 use kseg_format::Offset;
-use kseg_io_backends::{Op, SlotFile};
+use kseg_io_backends::Op;
+use kseg_io_backends::internal::SlotFile;
 
 use crate::error::Result;
 use crate::kafka::partition::Inner;

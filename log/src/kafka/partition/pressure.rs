@@ -7,7 +7,7 @@ use crate::kafka::partition::{Inner, Log};
 const SAMPLED: u64 = 16;
 
 /// # Backpressure
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+#[doc(hidden)]
 impl Log {
     /// Returns the cumulative append and flush latency.
     pub fn pressure(&self) -> Pressure {

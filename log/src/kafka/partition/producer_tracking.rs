@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use kseg_format::{
-    AbortedTransaction, Batch, BatchHeader, Batches, Offset, Origin, ProducerEpoch, ProducerId, Sequence,
-};
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{Batch, BatchHeader, Batches, Offset, Origin, ProducerEpoch, ProducerId, Sequence};
 use kseg_io_backends::{Backend, IoError, Kind, OpenHow, Verdict};
-use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name, persist_cached, persist_marked};
+use kseg_segment::internal::{persist_cached, persist_marked};
+use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name};
 
 use crate::error::{Error, Result, refuse_newer};
 use crate::file_limits;

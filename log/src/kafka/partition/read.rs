@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use kseg_format::{AbortedTransaction, Offset};
+use kseg_format::Offset;
+use kseg_format::transaction_index::AbortedTransaction;
 use kseg_segment::{FileRegion, Segment, SegmentRead};
 
 use crate::error::{Error, Result};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use kseg_format::Offset;
-use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_segment::{Finished, Replacement, Suffix};
 
 use crate::embedded::hooks;
@@ -71,7 +71,7 @@ pub struct Rewrite<'l> {
 }
 
 /// # Compaction: one round at a time
-#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+#[doc(hidden)]
 impl Log {
     /// Starts a rewrite. Until it is dropped, segments can be replaced only through it.
     ///

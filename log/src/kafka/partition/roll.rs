@@ -50,7 +50,7 @@ impl Log {
     ///
     /// # Errors
     /// The same as [`roll`](Self::roll).
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn roll_if_space_is_low(&self, size_min: u64) -> Result<()> {
         let (size, names) = (self.active_size()?, self.inner.backend.names());
         if size >= size_min && names.available_space(self.dir()).is_some_and(|free| free < size) {

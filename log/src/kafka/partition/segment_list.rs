@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use kseg_format::{AbortedTransaction, Offset};
+use kseg_format::Offset;
+use kseg_format::transaction_index::AbortedTransaction;
 use kseg_segment::Segment;
 
 use crate::error::{Error, Result};

@@ -31,7 +31,8 @@ use std::fmt::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kseg_format::{AbortedTransaction, Offset, ProducerEpoch, ProducerId};
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{Offset, ProducerEpoch, ProducerId};
 use kseg_segment::{FileKind, Finished, Replacement, Segment, Suffix, file_name};
 
 use crate::embedded::hooks;
@@ -117,7 +118,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::Closed`] if the log has no active segment.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn sealed_segments(&self) -> Result<(Vec<SealedSegment>, Offset)> {
         let writer = self.inner.writer.lock();
         let segments = self.inner.segments();
@@ -137,7 +138,7 @@ impl Log {
     ///
     /// Call this while scanning many segments to stay within the descriptor limit. A segment that is not yet
     /// durable stays open.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn release_file(&self, sealed: &SealedSegment) -> bool {
         let log = &self.inner;
         if sealed.end > log.marks().recovery_point {
@@ -146,13 +147,6 @@ impl Log {
         // Take the writer lock, because a truncation could make the segment active.
         let _writer = log.writer.lock();
         log.check_writable().is_ok() && sealed.segment.release_file()
-    }
-
-    /// The former name of [`release_file`](Self::release_file).
-    #[deprecated(note = "renamed to `release_file`")]
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
-    pub fn let_go(&self, sealed: &SealedSegment) -> bool {
-        self.release_file(sealed)
     }
 
     /// Returns the current time of the log's clock in Unix milliseconds.
@@ -179,7 +173,7 @@ impl Log {
     /// Returns the last data offset and epoch of every tracked producer.
     ///
     /// Source: Kafka `UnifiedLog.lastRecordsOfActiveProducers`.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn last_records_of_producers(&self) -> HashMap<ProducerId, LastRecord> {
         let writer = self.inner.writer.lock();
         let known = writer.producers.producers().into_iter();
@@ -191,31 +185,31 @@ impl Log {
     }
 
     /// Makes compaction keep the tombstones from `offset` on, however old they are, until the log is closed. `None` lifts that.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn keep_tombstones_from(&self, offset: Option<Offset>) {
         self.inner.rewrites.lock().tombstones_kept_from = offset;
     }
 
     /// Returns the offset of [`keep_tombstones_from`](Self::keep_tombstones_from).
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn tombstones_kept_from(&self) -> Option<Offset> {
         self.inner.rewrites.lock().tombstones_kept_from
     }
 
     /// Returns the leader epochs, oldest first.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
-    pub fn leader_epochs(&self) -> Vec<kseg_format::EpochEntry> {
+    #[doc(hidden)]
+    pub fn leader_epochs(&self) -> Vec<kseg_format::checkpoint::EpochEntry> {
         self.inner.epochs.read().entries().to_vec()
     }
 
     /// Returns whether compaction must leave no gaps between batches, so that a damaged base offset has no place to move to.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn forbids_gaps(&self) -> bool {
         self.inner.knows_contents()
     }
 
     /// Returns the offset of [`keep_markers_from`](Self::keep_markers_from).
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn markers_kept_from(&self) -> Option<Offset> {
         self.inner.rewrites.lock().markers_kept_from
     }
@@ -225,7 +219,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::Segment`] if a transaction index cannot be read.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn aborted_for_cleaning(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTransaction>> {
         self.inner.aborted_from_segment_of(&self.inner.segments(), from, Offset::ZERO..to)
     }
@@ -236,7 +230,7 @@ impl Log {
     /// # Errors
     /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Segment`] if the files
     /// cannot be created. [`Error::Policy`] for a tiered topic. [`Error::Busy`] during a [rewrite](Log::begin_rewrite).
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn begin_replacement(&self, base: Offset) -> Result<Replacement> {
         self.begin_rewrite()?.begin_replacement(base)
     }
@@ -249,7 +243,7 @@ impl Log {
     /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Io`] if a deletion fails,
     /// which is also recorded in [`last_background_error`](Log::last_background_error). [`Error::Busy`] during a
     /// [rewrite](Log::begin_rewrite).
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn remove_unfinished_replacements(&self) -> Result<usize> {
         self.begin_rewrite()?.remove_unfinished_replacements()
     }
@@ -274,7 +268,7 @@ impl Log {
     /// swap. A lack of descriptors never has that effect.
     ///
     /// Source: Kafka `LocalLog.replaceSegments`.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn replace_segments(&self, old: &[SealedSegment], new: &[Finished]) -> Result<()> {
         self.begin_rewrite()?.replace_segments(old, new)
     }

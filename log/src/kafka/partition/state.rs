@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use kseg_format::{AbortedTransaction, EpochEntry, Offset, ProducerId, Timestamp};
+use kseg_format::checkpoint::EpochEntry;
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{Offset, ProducerId, Timestamp};
 use kseg_index::{OffsetPosition, TimestampOffset};
 use kseg_segment::Segment;
 
@@ -37,9 +39,6 @@ pub struct LogState {
     pub segments: Vec<SegmentState>,
     /// The most recent error from a background task.
     pub last_background_error: Option<BackgroundError>,
-    /// The former name of [`last_background_error`](Self::last_background_error).
-    #[deprecated(note = "renamed to `last_background_error`")]
-    pub last_trouble: Option<BackgroundError>,
 }
 
 /// A snapshot of one producer's state.
@@ -124,7 +123,6 @@ impl Log {
         }
         let producers = writer.producers.producers().into_iter().map(ProducerInfo::of);
         let last_background_error = log.background_errors.last();
-        #[expect(deprecated, reason = "sets `last_trouble`")]
         Ok(LogState {
             log_start: marks.log_start,
             log_end: marks.log_end.offset,
@@ -136,7 +134,6 @@ impl Log {
             epochs: log.epochs.read().entries().to_vec(),
             producers: producers.collect(),
             segments,
-            last_trouble: last_background_error.clone(),
             last_background_error,
         })
     }

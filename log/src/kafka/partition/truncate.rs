@@ -9,7 +9,7 @@ mod exact;
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_format::checkpoint_files::LOG_STARTS;
+use kseg_format::checkpoint::checkpoint_files::LOG_STARTS;
 use kseg_io_backends::{OpenHow, Verdict};
 use kseg_segment::Segment;
 use tracing::{info, warn};
@@ -91,7 +91,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
-    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn truncate_active_to(&self, offset: Offset) -> Result<Option<bool>> {
         Ok(match self.truncate_active_batches(offset)? {
             Some(Truncation::Done(has_truncated)) => Some(has_truncated),

@@ -2,9 +2,8 @@
 
 use std::fmt;
 
-use kseg_format::{
-    BatchHeader, Offset, ProducerEpoch, ProducerId, Sequence, SnapshotBatch, SnapshotEntry, Timestamp,
-};
+use kseg_format::producer_snapshot::{SnapshotBatch, SnapshotEntry};
+use kseg_format::{BatchHeader, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 /// The number of batches tracked per producer, which equals a client's maximum number of in-flight requests.
 pub(crate) const BATCHES_KEPT: usize = 5;

@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use kseg_format::{Offset, SnapshotEntry, SnapshotError, decode_snapshot, encode_snapshot};
+use kseg_format::Offset;
+use kseg_format::producer_snapshot::{SnapshotEntry, SnapshotError, decode_snapshot, encode_snapshot};
 
 use super::{ProducerEntry, ProducerState, TransactionStart};
 

@@ -5,10 +5,9 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use kseg_format::{
-    AbortedTransaction, Batch, BatchHeader, DecodeError, Expected, Found, Offset, OwnedRecord, Place, Record,
-    RecordCursor, verified_len,
-};
+use kseg_format::internal::{RecordCursor, verified_len};
+use kseg_format::transaction_index::AbortedTransaction;
+use kseg_format::{Batch, BatchHeader, DecodeError, Expected, Found, Offset, OwnedRecord, Place, Record};
 use kseg_io_backends::IoError;
 use kseg_segment::FileRegion;
 

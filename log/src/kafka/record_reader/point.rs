@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kseg_format::{Batch, Offset, Record, RecordCursor};
+use kseg_format::internal::RecordCursor;
+use kseg_format::{Batch, Offset, Record};
 use kseg_segment::Segment;
 
 use crate::embedded::hooks;

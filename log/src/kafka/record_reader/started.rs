@@ -8,7 +8,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use kseg_format::{Batch, Batches, Offset};
-use kseg_segment::{BatchRead, FileKind, Suffix, file_name};
+use kseg_segment::internal::BatchRead;
+use kseg_segment::{FileKind, Suffix, file_name};
 
 use super::{LogSource, RecordBuffer};
 use crate::embedded::hooks;

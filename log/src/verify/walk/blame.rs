@@ -4,7 +4,8 @@
 
 use std::path::PathBuf;
 
-use kseg_format::{BatchHeader, CleanShutdown, LeaderEpoch, Offset, Timestamp};
+use kseg_format::metadata_files::CleanShutdown;
+use kseg_format::{BatchHeader, LeaderEpoch, Offset, Timestamp};
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use super::{Walk, may_have_torn_offset, span, width};

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use kseg_format::header_positions::{ATTRIBUTES, CRC, LENGTH, MAGIC};
+use kseg_format::internal::header_positions::{ATTRIBUTES, CRC, LENGTH, MAGIC};
 use kseg_format::{BATCH_OVERHEAD, BatchHeader, HEADER_UP_TO_MAGIC, LOG_OVERHEAD, NewerFormat, Offset};
 
 use super::{Damage, Item, Walk, span};

@@ -43,7 +43,9 @@ fn the_moved_snapshot_keeps_the_sequence_of_a_lost_batch() {
 
     assert_eq!(count(repair(&script.bench, false), StepKind::Lost), 1);
 
-    let entries = kseg_format::decode_snapshot(&contents(&script.bench, &name(1, "snapshot"))).unwrap();
+    let entries =
+        kseg_format::producer_snapshot::decode_snapshot(&contents(&script.bench, &name(1, "snapshot")))
+            .unwrap();
     assert_eq!(entries[0].last_batch.unwrap().last_sequence.unwrap().get(), 1);
     assert_eq!(verified(&script.bench), (vec![0, 3], 4));
 }

@@ -1,6 +1,6 @@
 //! Faults combined with each other, with compaction, or with a log start inside a transaction.
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, LOG_STARTS};
+use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, LOG_STARTS};
 use kseg_log::repair::StepKind;
 
 use super::{Script, committed, count, repair, verified};

@@ -1,6 +1,6 @@
 //! One changed bit in the fields of a batch that its checksum does not cover.
 
-use kseg_format::header_positions::CRC;
+use kseg_format::internal::header_positions::CRC;
 use kseg_log::repair::StepKind;
 
 use super::{Script, verified};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use kseg_format::LeaderEpoch;
 use kseg_io_backends::{Call, Fault, Faulty};
-use kseg_log::runtime::Task;
+use kseg_log::runtime::{Scheduler, Task};
 use kseg_log::verify::{Severity, Verifier};
-use kseg_log::{Log, OpenOptions, Scheduler};
+use kseg_log::{Log, OpenOptions};
 
 use super::{at, memory};
 use crate::support::{Bench, Draft, contents, epochs};

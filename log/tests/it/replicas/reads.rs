@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use kseg_format::AbortedTransaction;
+use kseg_format::transaction_index::AbortedTransaction;
 use kseg_io_backends::{Call, Faulty, Loss, PowerLoss};
 use kseg_log::runtime::{ManualClock, ManualScheduler};
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, DiskId, JobClass, RawFile, spawn_blocking};
+use kseg_io_backends::internal::{DiskId, JobClass};
+use kseg_io_backends::{Backend, RawFile, spawn_blocking};
 
 use crate::eviction::{Evict, INDEX_FILES, Usage, is_limited};
 use crate::sync::{Mutex, is_simulated};

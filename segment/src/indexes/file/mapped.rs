@@ -3,8 +3,9 @@
 //! Only lookups and appends use the map. Every other operation unmaps the index first. An index that cannot be mapped, for
 //! example on a full disk, works without a map.
 
-use kseg_index::round_down;
-use kseg_io_backends::{MapAccess, MappedRegion, Op, OpenHow, Reserve, Verdict, page_size};
+use kseg_index::internal::round_down;
+use kseg_io_backends::custom::page_size;
+use kseg_io_backends::{MapAccess, MappedRegion, Op, OpenHow, Reserve, Verdict};
 
 use super::view::Kind;
 use super::write::set_len;

@@ -8,7 +8,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_index::{IndexError, MemoryRegion, OffsetIndex, Region, TimeIndex, round_down};
+use kseg_index::internal::round_down;
+use kseg_index::{IndexError, MemoryRegion, OffsetIndex, Region, TimeIndex};
 use kseg_io_backends::{OpenHow, RawFile};
 
 use super::{LazyIndex, OpenIndex, Storage};

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_index::round_down;
+use kseg_index::internal::round_down;
 use kseg_io_backends::{Op, OpenHow, RawFile, Verdict, write_all};
 
 use super::kept::KeptFile;

@@ -12,10 +12,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_log::file_scan::image::{self, JournalIndex, JournalView};
-use kseg_log::{ConfigResolver, ConfigSources, OffsetCheckpoint};
+use kseg_log::config::{ConfigResolver, ConfigSources};
+use kseg_log::directory::OffsetCheckpoint;
+use kseg_log::internal::inspect;
+use kseg_log::internal::inspect::{JournalIndex, JournalView};
 
 use super::track::{Activity, Track};
 use super::{Directory, Key, LISTINGS, repeat};
@@ -263,7 +265,7 @@ impl Directory {
 
     /// Returns a value that changes if the journal loses an entry.
     fn journal_version(&self) -> Result<(Vec<[u8; 32]>, Option<SystemTime>)> {
-        let headers = image::journal_version(&*self.backend, &self.path).map_err(Error::storage)?;
+        let headers = inspect::journal_version(&*self.backend, &self.path).map_err(Error::storage)?;
         // A journal can also come and go.
         let root = self.backend.names().stat(&self.path).map_err(Error::storage)?;
         let modified = root.filter(|_| headers.is_empty()).map(|root| root.modified);

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use kseg_format::{Offset, Uuid};
 use kseg_io_backends::{IoError, OpenHow, RawFile};
-use kseg_log::file_scan::SegmentFile;
-use kseg_log::file_scan::image::{self, BatchRuns, Offloaded, Run, ValidEnd};
+use kseg_log::internal::inspect;
+use kseg_log::internal::inspect::{BatchRuns, Offloaded, Run, SegmentFile, ValidEnd};
 
 use super::{LISTINGS, layout, repeat};
 use crate::backup::Failure;
@@ -182,7 +182,7 @@ impl Track {
 
     /// Reads the start file. Returns whether it has a new deletion, which may have left the journal unseen.
     pub(super) fn read_deletion(&mut self) -> Result<bool, Failure> {
-        let offset = image::stored_deletion(&*self.backend, &self.folder).map_err(Error::from)?;
+        let offset = inspect::stored_deletion(&*self.backend, &self.folder).map_err(Error::from)?;
         let is_new = offset > self.deleted_before;
         self.deleted_before = offset;
         Ok(is_new)
@@ -264,7 +264,7 @@ impl Track {
         let place = (segment.file.base, segment.file.path.clone());
 
         let found =
-            image::find_batch_in(&*self.backend, file.clone(), &place, end).map_err(Failure::of_source)?;
+            inspect::find_batch_in(&*self.backend, file.clone(), &place, end).map_err(Failure::of_source)?;
         let base = found.and_then(|(_, header)| header.base_offset()).ok_or_else(|| self.changed())?.min(end);
         span.stored_end = base;
         span.end = end;

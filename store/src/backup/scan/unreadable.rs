@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_log::file_scan::image::{Backlog, DirSnapshot, FolderState};
-use kseg_log::{DirKind, check_topic_name};
+use kseg_log::directory::{DirKind, check_topic_name};
+use kseg_log::internal::inspect::{Backlog, DirSnapshot, FolderState};
 
 use super::track::{Activity, Track};
 use super::{Directory, LISTINGS, check_count, repeat};

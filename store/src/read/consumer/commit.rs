@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use super::Consumer;
 use crate::sync::block_on;
 use crate::{Ack, Result, Transaction};
-use kseg_log::store_api::collect_map;
+use kseg_log::internal::store::collect_map;
 
 /// A transaction whose result the consumer has not seen.
 pub(super) struct RunningCommit {

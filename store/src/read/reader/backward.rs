@@ -4,7 +4,7 @@
 //! the next window follows from the size of the last one.
 
 use kseg_log::Isolation;
-use kseg_log::store_api::ErrorClass;
+use kseg_log::internal::store::ErrorClass;
 
 use super::StoredRecord;
 use super::cursor::Cursor;

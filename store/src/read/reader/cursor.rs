@@ -8,8 +8,10 @@ use std::task::{Context, Poll, ready};
 
 use kseg_format::OwnedRecord;
 use kseg_io_backends::Backend;
-use kseg_log::store_api::{FileSource, LogSource, RecordBuffer, StartedFill, split_reader};
-use kseg_log::{Isolation, LogReader, Offset, ReadError, Uuid};
+use kseg_log::directory::Uuid;
+use kseg_log::internal::store::{FileSource, LogSource, RecordBuffer, StartedFill, split_reader};
+use kseg_log::read::ReadError;
+use kseg_log::{Isolation, LogReader, Offset};
 
 use super::{RecordRef, StoredRecord};
 use crate::ErrorKind;

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use kseg_log::store_api::StoreLog;
+use kseg_log::internal::store::StoreLog;
 
 use super::cursor::Cursor;
 use crate::error::Result;

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 
 use futures_core::{FusedStream, Stream};
 use kseg_format::OwnedRecord;
-use kseg_log::Readable;
+use kseg_log::read::Readable;
 
 use crate::error::Result;
 use crate::handles::partition::Partition;

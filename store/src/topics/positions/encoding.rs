@@ -1,9 +1,9 @@
 //! The encoding of a numbered table of positions in a file.
 
-use kseg_io_backends::FileLimit;
+use kseg_io_backends::internal::FileLimit;
 use std::fmt::Write;
 
-use kseg_log::own_files::murmur2;
+use kseg_log::internal::own_files::murmur2;
 
 use crate::write::save::Table;
 

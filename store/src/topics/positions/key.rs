@@ -1,6 +1,7 @@
 //! The key of a position: `<topic>:<topic id>:<partition>:<name>`.
 
-use kseg_log::{TopicPartition, Uuid};
+use kseg_log::TopicPartition;
+use kseg_log::directory::Uuid;
 
 const COUNT_FIELD: &str = "partitions";
 

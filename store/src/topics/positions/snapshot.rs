@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use kseg_log::Isolation;
-use kseg_log::own_files::POSITIONS_SNAPSHOT;
-use kseg_log::store_api::{StoreLog, collect_map};
+use kseg_log::internal::own_files::POSITIONS_SNAPSHOT;
+use kseg_log::internal::store::{StoreLog, collect_map};
 
 use super::encoding::{FILE_LIMIT, parse, print};
 use crate::write::queue::Queue;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use kseg_io_backends::{IoError, Op, OpenHow, write_all};
-use kseg_log::own_files::POSITIONS_SNAPSHOT;
+use kseg_log::internal::own_files::POSITIONS_SNAPSHOT;
 
 use super::Doubts;
 use super::encoding::FILE_LIMIT;

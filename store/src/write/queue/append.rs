@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use kseg_format::BATCH_OVERHEAD;
-use kseg_log::store_api::StoreLog;
-use kseg_log::{Clock, Offset, SystemClock};
+use kseg_log::Offset;
+use kseg_log::internal::store::StoreLog;
+use kseg_log::runtime::{Clock, SystemClock};
 
 use super::batches::WholeBatch;
 use super::pause::Attempt;

@@ -10,8 +10,9 @@ use std::mem;
 use std::sync::Arc;
 
 use kseg_format::{BATCH_OVERHEAD, Timestamp};
-use kseg_log::store_api::{SHARED_BYTES_MAX, StoreLog};
-use kseg_log::{Clock, LogConfig, Offset, SystemClock};
+use kseg_log::internal::store::{SHARED_BYTES_MAX, StoreLog};
+use kseg_log::runtime::{Clock, SystemClock};
+use kseg_log::{LogConfig, Offset};
 
 use super::batches::{WholeBatch, batch_limit};
 use super::pause::Attempt;

@@ -4,10 +4,11 @@ use std::mem;
 use std::sync::Arc;
 
 use kseg_format::{BATCH_OVERHEAD, Codec, Timestamp};
-use kseg_log::store_api::{
+use kseg_log::internal::store::{
     Buffered, StoreLog, options_for_topic, set_splitting, split_overhead, untracked_writer,
 };
-use kseg_log::{BatchWriter, Clock, Log, LogConfig, SystemClock};
+use kseg_log::runtime::{Clock, SystemClock};
+use kseg_log::{BatchWriter, Log, LogConfig};
 
 use super::Limits;
 use crate::error::{Error, Result};

@@ -9,8 +9,9 @@ use std::mem;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kseg_log::store_api::{SHARED_BYTES_MAX, Until};
-use kseg_log::{LogDir, Scheduler};
+use kseg_log::LogDir;
+use kseg_log::internal::store::{SHARED_BYTES_MAX, Until};
+use kseg_log::runtime::Scheduler;
 
 use super::atomic::GROUP_BYTES_MAX;
 use super::group::{Group, Route};

@@ -7,9 +7,9 @@
 use std::mem;
 use std::sync::Arc;
 
-use kseg_io_backends::group_size;
+use kseg_io_backends::internal::group_size;
 use kseg_log::Isolation;
-use kseg_log::store_api::{StoreLog, Until};
+use kseg_log::internal::store::{StoreLog, Until};
 
 use super::group::{Group, Route};
 use super::{Demand, Goal, Queue, State};

@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 use std::task::Waker;
 
-use kseg_log::store_api::{Commit, Deletions, Outcome, StoreDir, StoreLog, Until, commit_to_segments};
+use kseg_log::internal::store::{Commit, Deletions, Outcome, StoreDir, StoreLog, Until, commit_to_segments};
 use kseg_log::{LogDir, Offset};
 use smallvec::SmallVec;
 

@@ -1,7 +1,7 @@
 //! The state and the last error of a partition.
 
-use kseg_log::store_api::StoreLog;
-use kseg_log::{Clock, SystemClock};
+use kseg_log::internal::store::StoreLog;
+use kseg_log::runtime::{Clock, SystemClock};
 
 use super::{Queue, State};
 use crate::error::Error;

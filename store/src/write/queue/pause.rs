@@ -3,7 +3,7 @@
 //! | Appends wait | Until |
 //! |---|---|
 //! | While the disk is almost full and uploads to the archive are about to free space | That is no longer so |
-//! | In a compacted topic, while compaction is [late](kseg_cleaner::Backlog::is_late) | The earlier commits have taken their least time, or for a second |
+//! | In a compacted topic, while compaction is [late](kseg_cleaner::internal::Backlog::is_late) | The earlier commits have taken their least time, or for a second |
 //!
 //! An append waits for only one pause of the second kind, however many other writers start the next one.
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use kseg_log::store_api::StoreLog;
+use kseg_log::internal::store::StoreLog;
 
 use super::Queue;
 use super::pause::Attempt;

@@ -4,8 +4,7 @@ use std::mem;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use kseg_log::store_api::StoreLog;
-use kseg_log::store_api::Until;
+use kseg_log::internal::store::{StoreLog, Until};
 
 use super::group::{Group, Route};
 use super::waiters::{register, signal};

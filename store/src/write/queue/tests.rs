@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use kseg_format::{BATCH_OVERHEAD, Timestamp};
 use kseg_io_backends::{Call, Fault, Faulty};
-use kseg_log::store_api::{StoreDir, Until};
-use kseg_log::{LogDir, LogDirOptions, ManualClock, ManualScheduler, TopicPartition};
+use kseg_log::internal::store::{StoreDir, Until};
+use kseg_log::runtime::{ManualClock, ManualScheduler};
+use kseg_log::{LogDir, LogDirOptions, TopicPartition};
 
 use super::group::{Group, Route};
 use super::*;

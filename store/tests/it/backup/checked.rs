@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, Loss, PowerLoss, env};
-use kseg_log::file_scan::image;
+use kseg_io_backends::internal::env;
+use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_log::internal::inspect;
 use kseg_store::Store;
-use kseg_store::archive_parts::positions_file;
+use kseg_store::internal::positions_file;
 
 use super::{CONSUMER, back_up, back_up_directory, builder, contents, files, fill, partition, small};
 use crate::sweep::{simulated_disk, sweep};
@@ -22,7 +23,7 @@ fn untidy_backup(has_positions_topic: bool) -> Arc<PowerLoss> {
     if has_positions_topic {
         events.save_position(CONSUMER, 1).unwrap();
     }
-    let id = image::topic_id(&*disk, "/store/events-0".as_ref()).unwrap().unwrap();
+    let id = inspect::topic_id(&*disk, "/store/events-0".as_ref()).unwrap().unwrap();
     store.close().unwrap();
 
     let positions = [("events", CONSUMER, 2), ("events", "ahead", 9), ("deleted", CONSUMER, 1)];

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kseg_io_backends::env::{self, Mutex};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::Mutex;
 use kseg_io_backends::{Backend, Call, Loss, MemoryBackend, Moment, Watched};
 use kseg_store::{Record, Result, Store};
 

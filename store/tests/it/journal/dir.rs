@@ -7,11 +7,9 @@ use std::sync::Arc;
 use kseg_cleaner::{Cleaner, Manager, ManagerOptions};
 use kseg_format::{Batches, LeaderEpoch, Origin, testing};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
-use kseg_log::store_api::StoreDir;
-use kseg_log::{
-    Isolation, Log, LogConfig, LogDir, LogDirOptions, ManualClock, ManualScheduler, Offset, Result,
-    TopicPartition,
-};
+use kseg_log::internal::store::StoreDir;
+use kseg_log::runtime::{ManualClock, ManualScheduler};
+use kseg_log::{Isolation, Log, LogConfig, LogDir, LogDirOptions, Offset, Result, TopicPartition};
 
 use super::{ROOT, SMALL, cut_files, has_journal};
 use crate::sweep::{simulated_disk, sweep_copies};

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use kseg_format::Batches;
+use kseg_io_backends::internal::env;
 use kseg_io_backends::{
-    Backend, Call, Fault, Faulty, IoError, Loss, Metered, Namespace, OpenHow, PowerLoss, RawFile, env,
+    Backend, Call, Fault, Faulty, IoError, Loss, Metered, Namespace, OpenHow, PowerLoss, RawFile,
 };
 use kseg_log::verify::{Problem, Verifier};
 use kseg_store::{

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss, env};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_store::{Ack, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use super::{memory, open, to_all, values};

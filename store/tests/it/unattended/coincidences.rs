@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
-use kseg_io_backends::{Call, Fault, Faulty, env};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::{Call, Fault, Faulty};
 use kseg_log::read::ReadError;
 use kseg_log::repair::Repair;
 use kseg_log::verify::{Problem, Verifier};

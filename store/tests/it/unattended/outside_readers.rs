@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kseg_io_backends::{Call, Faulty};
-use kseg_log::file_scan::Survey;
+use kseg_log::internal::inspect::Survey;
 use kseg_store::{ErrorKind, ReadOnlyPartition};
 
 use super::*;

@@ -3,7 +3,8 @@
 use std::time::UNIX_EPOCH;
 
 use futures::FutureExt;
-use kseg_io_backends::{Call, Fault, Faulty, env};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::{Call, Fault, Faulty};
 use kseg_store::testing::simulate;
 use kseg_store::{ErrorKind, Health};
 

@@ -1,7 +1,7 @@
 //! The second copy of the positions keeps its guarantees at a cost that follows the changes.
 
 use futures::future::try_join_all;
-use kseg_io_backends::env::simulation::block_on;
+use kseg_io_backends::internal::env::simulation::block_on;
 use kseg_io_backends::{Call, Fault, Faulty, Metered};
 
 use super::positions::{assert_positions, open_without_journal, remove, reported, save_all};
@@ -221,7 +221,8 @@ fn a_copy_without_a_seal_replaces_lost_saves() {
     let id = open(&disk).topic("jobs").unwrap().id();
     let key = format!("jobs:{id}:0:busy");
     let body = format!("3\n5 {} {key}\n", key.len());
-    let copy = format!("{:08x} {}\n{body}", kseg_log::own_files::murmur2(body.as_bytes()), body.len());
+    let copy =
+        format!("{:08x} {}\n{body}", kseg_log::internal::own_files::murmur2(body.as_bytes()), body.len());
 
     disk.names().write(POSITIONS_COPY.as_ref(), copy.as_bytes(), true).unwrap();
     remove(&disk, POSITIONS_SEGMENT);

@@ -305,7 +305,7 @@ fn a_torn_tail_that_the_journal_has_is_not_moved_in_pieces() {
         for _ in 0..30 {
             first(&store, "jobs").append(Record::new(vec![1; 10_000])).unwrap().wait().unwrap();
         }
-        kseg_io_backends::env::sleep(Duration::from_millis(10));
+        kseg_io_backends::internal::env::sleep(Duration::from_millis(10));
         let disk = killed(&disk);
         edit(&*disk, FIRST_SEGMENT, 0, |batch| batch[4000..6000].fill(0));
 

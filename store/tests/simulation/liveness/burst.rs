@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use kseg_io_backends::env::simulation::{DESCRIPTOR_LIMIT, process};
-use kseg_io_backends::env::{self, Instant};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::Instant;
+use kseg_io_backends::internal::env::simulation::{DESCRIPTOR_LIMIT, process};
 use kseg_store::ErrorKind;
 
 use super::device::Device;

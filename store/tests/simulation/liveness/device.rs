@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::env::{self, Instant};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::Instant;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, PowerLoss};
 use parking_lot::Mutex;
 

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use kseg_io_backends::env::simulation::{DESCRIPTOR_LIMIT, process};
-use kseg_io_backends::{Backend, env};
+use kseg_io_backends::Backend;
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::simulation::{DESCRIPTOR_LIMIT, process};
 
 use super::Run;
 use super::plan::{Api, KIB, MIB, Topic};

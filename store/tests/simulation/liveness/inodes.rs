@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use kseg_io_backends::env;
-use kseg_io_backends::env::simulation::{DESCRIPTOR_LIMIT, process};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::simulation::{DESCRIPTOR_LIMIT, process};
 
 use super::Run;
 use super::full_disk::close;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::env::{self, JoinHandle};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::JoinHandle;
 
 use super::Run;
 use super::plan::{Api, LOAD_TIME, OLD, Topic};

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use kseg_cleaner::{Cleaner, CleanerOptions, Manager, ManagerOptions, Threads, Unhindered};
 use kseg_io_backends::Backend;
-use kseg_io_backends::env::simulation::block_on;
+use kseg_io_backends::internal::env::simulation::block_on;
 use kseg_log::append::WriterOptions;
 use kseg_log::config::BrokerConfig;
 use kseg_log::directory::{LoadOptions, TopicPartition};
+use kseg_log::internal::store::ErrorClass;
 use kseg_log::record::Timestamp;
 use kseg_log::runtime::SystemClock;
-use kseg_log::store_api::ErrorClass;
 use kseg_log::{BatchWriter, Isolation, Log, LogConfig, LogDir, LogDirOptions, Offset, OpenOptions};
 use kseg_store::{ErrorKind, Partition, Record, Store, TopicConfig};
 use parking_lot::Mutex;

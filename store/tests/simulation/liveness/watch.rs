@@ -3,9 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kseg_format::checkpoint_files::RECOVERY_POINTS;
-use kseg_format::{TopicPartition, parse_offsets};
-use kseg_io_backends::{Backend, Loss, PowerLoss, env};
+use kseg_format::TopicPartition;
+use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::checkpoint::parse_offsets;
+use kseg_io_backends::internal::env;
+use kseg_io_backends::{Backend, Loss, PowerLoss};
 
 use super::Run;
 use super::load::Ledger;

@@ -4,7 +4,8 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use kseg_format::{Batch, Offset, RecordCursor, verified_len};
+use kseg_format::internal::{RecordCursor, verified_len};
+use kseg_format::{Batch, Offset};
 use kseg_io_backends::OpenHow;
 
 use super::{Candidate, Entry, Job, Visit, Work, store};

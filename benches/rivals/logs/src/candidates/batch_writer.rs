@@ -4,7 +4,8 @@ use std::ops::Range;
 use std::sync::{Arc, mpsc};
 
 use kseg_format::Timestamp;
-use kseg_log::{BatchWriter, Clock, Log, OpenOptions, SystemClock, WriterOptions};
+use kseg_log::runtime::{Clock, SystemClock};
+use kseg_log::{BatchWriter, Log, OpenOptions, WriterOptions};
 
 use super::{Candidate, Entry, Job, Visit, Work, batch_loop, store};
 use crate::Result;
@@ -19,7 +20,8 @@ pub(super) fn entries(workload: Workload) -> Vec<Entry> {
     let entry = |name, about, mode: Mode, batch_bytes: usize| {
         Entry::new(name, about, move |job| {
             let backend = super::kseg::open_backend(job, &job.dir)?;
-            let log = Arc::new(Log::open_replica(&job.dir.join(store::PARTITION), OpenOptions::new(backend))?);
+            let log =
+                Arc::new(Log::open_replica(&job.dir.join(store::PARTITION), OpenOptions::new(backend))?);
             Ok(Opened { log, mode, batch_bytes })
         })
     };

@@ -6,7 +6,8 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use kseg_io_backends::Backend;
-use kseg_log::{OpenOptions, Scheduler, ThreadScheduler};
+use kseg_log::OpenOptions;
+use kseg_log::runtime::{Scheduler, ThreadScheduler};
 
 use super::run::Turn;
 use crate::error::BenchError;

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use kseg_cleaner::{Manager, ManagerOptions};
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_io_backends::env::{self, Mutex};
+use kseg_io_backends::internal::env;
+use kseg_io_backends::internal::env::Mutex;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_log::config::BrokerConfig;
 use kseg_log::runtime::{Scheduler, SystemClock, Task};

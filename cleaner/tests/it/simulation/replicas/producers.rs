@@ -7,7 +7,7 @@ use kseg_format::{
     BatchOptions, Codec, EndTransactionMarker, Offset, Origin, Producer, ProducerEpoch, ProducerId,
     RecordBatchBuilder, Sequence, Timestamp,
 };
-use kseg_io_backends::env;
+use kseg_io_backends::internal::env;
 
 use super::Cluster;
 use super::checks::checked_append;

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::fmt::{Arguments, Write};
 use std::panic::catch_unwind;
 
-use kseg_io_backends::env::simulation;
+use kseg_io_backends::internal::env::simulation;
 
 use super::expected::Expected;
 

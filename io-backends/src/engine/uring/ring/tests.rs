@@ -141,7 +141,7 @@ fn a_dropped_read_keeps_its_buffer_until_completion() {
         drop(ring.queue(Operation::read(FileRead::new(file, Path::new("0.log").into(), 0, LEN, 1))));
 
         // The pool would hand out the read's buffer again if it had been released.
-        let other = crate::aligned_bytes(LEN, |buffer| buffer.fill(0x55));
+        let other = crate::custom::aligned_bytes(LEN, |buffer| buffer.fill(0x55));
         wait_until_idle(&ring);
 
         assert_eq!(other[..1000], [0x55; 1000]);

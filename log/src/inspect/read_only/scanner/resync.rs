@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use kseg_format::header_positions::{ATTRIBUTES, LENGTH, MAGIC};
+use kseg_format::internal::header_positions::{ATTRIBUTES, LENGTH, MAGIC};
 use kseg_format::{Batch, BatchHeader, HEADER_UP_TO_MAGIC, LOG_OVERHEAD, MIN_SIZE_FIELD};
 use kseg_segment::parse_file_name;
 

@@ -7,8 +7,11 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::{CleanShutdown, Offset, TopicPartition, parse_offsets};
-use kseg_io_backends::{Backend, Entry, FileLimit, IoError};
+use kseg_format::checkpoint::parse_offsets;
+use kseg_format::metadata_files::CleanShutdown;
+use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::internal::FileLimit;
+use kseg_io_backends::{Backend, Entry, IoError};
 
 use super::Stamp;
 use crate::error::{Error, Result};

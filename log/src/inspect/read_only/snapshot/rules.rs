@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::checkpoint::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Entry, IoError, Kind};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
@@ -254,7 +254,7 @@ impl DirSnapshot {
     /// Returns the shared files that remain from an earlier copy. The one that reveals this comes last.
     pub(crate) fn left_over_files(&self) -> Vec<&'static str> {
         let manifest = &self.stored.manifest;
-        let journal = kseg_journal::FILE_NAMES.into_iter().filter(|_| manifest.journal.is_none());
+        let journal = kseg_journal::internal::FILE_NAMES.into_iter().filter(|_| manifest.journal.is_none());
         let changes = manifest.outdated_topics.is_none().then_some(TOPIC_CHANGES);
         journal
             .chain(changes)

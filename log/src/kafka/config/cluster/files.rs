@@ -4,10 +4,11 @@
 
 use std::path::{Path, PathBuf};
 
+use kseg_format::framing::{Framed, frame};
 use kseg_format::kraft::Message;
 use kseg_format::{
-    Batch, BatchChecksum, CheckedBatch, ControlKey, ControlType, Framed, HEADER_UP_TO_MAGIC, LeaderEpoch,
-    NewerFormat, Offset, frame,
+    Batch, BatchChecksum, CheckedBatch, ControlKey, ControlType, HEADER_UP_TO_MAGIC, LeaderEpoch,
+    NewerFormat, Offset,
 };
 use kseg_io_backends::{Backend, Kind, OpenHow, RawFile};
 

@@ -1,10 +1,8 @@
 //! Step 2 of an append: validating the records and assigning their offsets.
 
 use bytes::BytesMut;
-use kseg_format::{
-    Assigned, Batches, Codec, LeaderEpoch, LeaderRules, Offset, Origin, Timestamp, TimestampType,
-    ValidationError,
-};
+use kseg_format::validate::{Assigned, LeaderRules, ValidationError};
+use kseg_format::{Batches, Codec, LeaderEpoch, Offset, Origin, Timestamp, TimestampType};
 
 use super::Analysis;
 use crate::error::{Error, Result};
@@ -95,8 +93,8 @@ impl Inner {
         source_codec: Codec,
         rules: &LeaderRules,
     ) -> Result<Assigned> {
-        let assigned =
-            kseg_format::assign_offsets(batches, first, source_codec, rules).map_err(|e| self.invalid(e))?;
+        let assigned = kseg_format::validate::assign_offsets(batches, first, source_codec, rules)
+            .map_err(|e| self.invalid(e))?;
         if assigned.sizes_may_have_changed {
             self.check_sizes(batches)?;
         }

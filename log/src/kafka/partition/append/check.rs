@@ -1,6 +1,7 @@
 //! Step 1 of an append: the checks that need no lock.
 
-use kseg_format::{Batches, LeaderEpoch, Origin, ScanError, ScanRules, scan_append};
+use kseg_format::validate::{ScanError, ScanRules, scan_append};
+use kseg_format::{Batches, LeaderEpoch, Origin};
 
 use super::Analysis;
 use crate::error::{Error, Result};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kseg_format::{Batches, LeaderEpoch, Magic, Offset, Origin};
-use kseg_io_backends::creating_together;
+use kseg_io_backends::internal::creating_together;
 
 use super::Analysis;
 use crate::error::{Error, Result};

@@ -18,9 +18,11 @@
 use std::ops::Range;
 use std::path::Path;
 
-use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{CleanShutdown, MetaProperties, Offset, TopicPartition};
-use kseg_io_backends::{Backend, OpenHow, SlotFile, Slots};
+use kseg_format::checkpoint::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
+use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::internal::{SlotFile, Slots};
+use kseg_io_backends::{Backend, OpenHow};
 use kseg_segment::{BatchReader, FileKind, Suffix, file_name};
 
 use super::{LoadReport, OpenOptions, parse_own_name};

@@ -4,7 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_segment::{Checked, Segment};
+use kseg_segment::Segment;
+use kseg_segment::internal::Checked;
 use tracing::{debug, error};
 
 use super::Loading;

@@ -19,8 +19,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS};
-use kseg_format::{Offset, PartitionMetadata};
+use kseg_format::Offset;
+use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS};
+use kseg_format::metadata_files::PartitionMetadata;
 use kseg_io_backends::Backend;
 use kseg_segment::{FileKind, RollingLog};
 

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use kseg_format::checkpoint_files::RECOVERY_POINTS;
-use kseg_format::{MetaProperties, TopicPartition};
+use kseg_format::TopicPartition;
+use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::metadata_files::MetaProperties;
 use kseg_io_backends::{Backend, Kind};
 
 use super::Owner;

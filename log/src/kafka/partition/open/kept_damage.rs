@@ -8,7 +8,8 @@
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_segment::{Checked, Recovered, Segment, unused_cut_name};
+use kseg_segment::internal::{Checked, unused_cut_name};
+use kseg_segment::{Recovered, Segment};
 
 use super::Loading;
 use super::decision::was_durable;
@@ -50,7 +51,7 @@ impl Loading<'_> {
 
         let largest = log.segments().as_slice().iter().map(|segment| segment.size()).max();
         let mut needed = space_for_repair(largest.unwrap_or(0));
-        for name in kseg_journal::FILE_NAMES {
+        for name in kseg_journal::internal::FILE_NAMES {
             needed +=
                 log.reader_backend.names().stat(&log.dir.with_file_name(name))?.map_or(0, |stat| stat.len);
         }

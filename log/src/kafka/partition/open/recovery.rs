@@ -45,7 +45,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use kseg_format::{CheckedBatch, Magic, Offset};
-use kseg_segment::{Checked, Cut, CutReason, FileKind, Overflow, Recovered, Segment, Suffix, file_name};
+use kseg_segment::internal::Checked;
+use kseg_segment::{Cut, CutReason, FileKind, Overflow, Recovered, Segment, Suffix, file_name};
 
 use super::Loading;
 use super::decision::{Decision, RefuseReason};

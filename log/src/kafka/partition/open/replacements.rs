@@ -14,8 +14,9 @@
 
 use std::path::{Path, PathBuf};
 
-use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{BatchHeader, Offset, PartitionMetadata};
+use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{BatchHeader, Offset};
 use kseg_io_backends::{Backend, Entry, IoError, Kind, OpenHow, Verdict};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 

@@ -31,7 +31,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kseg_format::{AbortedTransaction, Offset};
+use kseg_format::Offset;
+use kseg_format::transaction_index::AbortedTransaction;
 use kseg_segment::{FileKind, Segment, Suffix, file_name, parse_file_name};
 
 use super::{Loading, SegmentFile};

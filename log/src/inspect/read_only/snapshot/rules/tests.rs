@@ -1,6 +1,6 @@
 use std::path::Path;
 
-use kseg_format::CleanShutdown;
+use kseg_format::metadata_files::CleanShutdown;
 use kseg_io_backends::{Backend, MemoryBackend};
 
 use super::*;

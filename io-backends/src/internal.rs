@@ -1,0 +1,31 @@
+//! The items that only other kseg crates use. They can change in any release.
+
+pub use crate::append::flush_mark::unflushed_from;
+pub use crate::backend::relief::{FreeSpace, Relief};
+#[cfg(all(loom, uring))]
+pub use crate::engine::uring::ring::mailbox::model::BareMailbox;
+pub use crate::file_limit::FileLimit;
+pub use crate::file_name::{FileIdentity, check_name};
+pub use crate::group::group_size;
+pub use crate::os::bare_ring::{BareReads, bare_ring};
+pub use crate::os::create::creating_together;
+pub use crate::os::limits::descriptor_limit;
+#[cfg(loom)]
+pub use crate::os::writeback::model::CountedFile;
+pub use crate::slot_file::{SlotFile, Slots};
+pub use crate::sync::{
+    DiskId, JobClass, PerProcess, Timers, as_background, as_deferred, as_foreground, env, gives_way,
+    set_urgency, urgency,
+};
+
+pub mod escape {
+    pub use crate::escape::*;
+}
+
+pub mod persist {
+    pub use crate::persist::*;
+}
+
+pub mod units {
+    pub use crate::units::*;
+}
