@@ -73,12 +73,12 @@ pub mod directory {
     pub use kseg_format::{TopicPartition, Uuid};
 
     pub use crate::error::{DirNameError, TopicNameError, TopicProblem};
-    pub use crate::kafka::config::topics_file::Topic;
+    pub use crate::files::config::topics_file::Topic;
+    pub use crate::files::offset_checkpoint::OffsetCheckpoint;
     pub use crate::kafka::dir::{
         DirContents, LoadOptions, LoadProgress, LoadSummary, ShutdownReport, TopicSurvey,
     };
     pub use crate::kafka::manager::DirStatus;
-    pub use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
     pub use crate::kafka::topic_name::{
         CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, dir_name, parse_dir_name,
         topic_names_collide,

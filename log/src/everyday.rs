@@ -11,12 +11,12 @@ use crate::error::Error;
 use crate::error::Result;
 use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::dir_shared::mode::Mode;
+use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::open::{LoadReport, OpenOptions};
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::retention::RetentionReport;
 use crate::kafka::record_reader::RecordReader;
-use crate::kafka::standalone;
 
 /// # Everyday calls
 impl Log {
@@ -44,7 +44,11 @@ impl Log {
     /// # Errors
     /// Those of [`open`](Log::open).
     pub fn open_unreplicated(dir: impl AsRef<Path>, options: OpenOptions) -> Result<Log> {
-        standalone::open(dir.as_ref(), options)
+        let log = Log::open_in_mode(dir.as_ref(), options, RecoveryMode::PROTECTING)?;
+
+        log.flush(false).inspect_err(|_| log.abandon())?;
+        log.advance_high_watermark(log.inner.marks().durable);
+        Ok(log)
     }
 
     /// Returns the problems found and repairs made when the log was opened.

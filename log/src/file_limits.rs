@@ -20,3 +20,9 @@ pub(crate) const SWAP_LIST: FileLimit = FileLimit::new(16 << 20, 16);
 pub(crate) const OLD_RESUME_POINTS: FileLimit = FileLimit::new(128 << 20, 8);
 /// `meta.properties`, a broker's settings or the marker of a clean shutdown.
 pub(crate) const PROPERTIES: FileLimit = FileLimit::new(4 << 20, 48);
+
+/// The size limit for reading the pending file of a partition.
+pub(crate) const PENDING_SIZE_MAX: u64 = 1 << 31;
+
+/// The maximum decompressed size of a batch. Kafka has the same limit, the maximum length of a Java array.
+pub const DECOMPRESSED_MAX: usize = i32::MAX as usize;

@@ -1,7 +1,6 @@
 //! Reading a directory without opening its logs. `verify` and `repair` build on it.
 
 pub(crate) mod gap;
-pub(crate) mod opening;
 pub(crate) mod read_only;
 pub(crate) mod record_reader;
 pub(crate) mod rolling;

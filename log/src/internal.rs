@@ -12,8 +12,9 @@ pub mod own_files {
 
 /// Reading a directory without opening its logs.
 pub mod inspect {
-    pub use crate::embedded::partition::tail::recut::split_last;
-    pub use crate::formats::manifest::{CopyManifest, check_version};
+    pub use crate::file_limits::DECOMPRESSED_MAX;
+    pub use crate::files::manifest::{CopyManifest, check_version};
+    pub use crate::files::offloaded::Offloaded;
     pub use crate::inspect::read_only::cache::ReadCache;
     pub use crate::inspect::read_only::event::batch_event;
     pub use crate::inspect::read_only::file::BufferedFile;
@@ -31,6 +32,7 @@ pub mod inspect {
     pub use crate::inspect::read_only::offloaded::offloaded_warning;
     pub use crate::inspect::read_only::offloaded::{deleted_before, stored_deletion};
     pub use crate::inspect::read_only::reader::{locate, open_cached, open_copy, open_segment, segments};
+    pub use crate::inspect::read_only::recut::split_last;
     pub use crate::inspect::read_only::runs::{BatchRuns, Run, memory_file};
     pub use crate::inspect::read_only::scanner::{ScanError, Scanner, Step};
     pub use crate::inspect::read_only::search::LookupStep;
@@ -39,6 +41,4 @@ pub mod inspect {
     pub use crate::inspect::read_only::survey::{SegmentSummary, Survey, index_entries};
     pub use crate::inspect::read_only::tail::{JournalIndex, JournalView};
     pub use crate::kafka::config::folders::new_topics;
-    pub use crate::kafka::partition::offloaded::Offloaded;
-    pub use crate::kafka::partition::read::DECOMPRESSED_MAX;
 }

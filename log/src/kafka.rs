@@ -1,7 +1,7 @@
 //! Kafka's log: partitions, data directories, producers and topic configuration.
 //!
-//! It reaches the rest of the crate's features only through [`crate::embedded::hooks`] and [`crate::inspect::opening`]. Skip those
-//! calls to follow what a broker does.
+//! It reaches the store's features only through [`crate::embedded::hooks`]. Skip those calls
+//! to follow what a broker does.
 
 // First, so that the API documentation of `Log` starts with its methods.
 pub(crate) mod partition;
@@ -14,5 +14,4 @@ pub(crate) mod manager;
 pub(crate) mod producer;
 pub(crate) mod record_reader;
 pub(crate) mod space_needs;
-pub(crate) mod standalone;
 pub(crate) mod topic_name;

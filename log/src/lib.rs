@@ -54,7 +54,7 @@ mod kafka;
 mod api;
 mod embedded;
 mod error;
-mod formats;
+mod files;
 #[cfg(any(doc, doctest))]
 pub mod guides;
 mod inspect;

@@ -5,7 +5,7 @@ pub(crate) mod resume;
 use std::sync::Arc;
 
 use self::resume::ResumePoints;
-use crate::formats::manifest::ManifestWriter;
+use crate::files::manifest::ManifestWriter;
 
 /// The files that the logs of a directory update. The journal refers to them, so they cannot share a struct with it.
 pub(crate) struct SharedStore {

@@ -24,8 +24,8 @@ use super::dir_shared::resume::Key;
 use super::partition::membership::Gate;
 use super::partition::resume::UnsyncedPoint;
 use crate::error::{Error, Result};
-use crate::formats::chunk::{Chunk, ChunkKind};
-use crate::formats::manifest::{Change, PartitionClaim};
+use crate::files::chunk::{Chunk, ChunkKind};
+use crate::files::manifest::{Change, PartitionClaim};
 use crate::kafka::config::ConfigResolver;
 use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::dir_shared::DirShared;
@@ -44,7 +44,7 @@ pub(crate) use super::dir_shared::SharedStore;
 pub(crate) use super::dir_shared::resume::Point;
 pub(crate) use super::partition::PartitionStore;
 pub(crate) use super::partition::tail::Tail;
-pub(crate) use crate::formats::manifest::{SegmentClaim, check_version};
+pub(crate) use crate::files::manifest::{SegmentClaim, check_version};
 
 /// The resume point of a log that is being closed.
 pub(crate) type ClosingPoint = (Key, UnsyncedPoint);

@@ -18,12 +18,12 @@ use kseg_io_backends::DirAnchor;
 
 use self::counters::Counters;
 use self::health::DirHealth;
-use self::policy::InspectDamage;
 use self::pressure::PressureGauge;
 use self::rolls::RecentRolls;
 use self::settings::DirSettings;
 use crate::embedded::hooks;
 use crate::error::Result;
+use crate::inspect::read_only::remains::Inspector;
 use crate::kafka::space_needs::SpaceNeeds;
 use crate::runtime::removals::Removals;
 use crate::sync::{AtomicI64, Mutex};
@@ -55,7 +55,7 @@ pub(crate) struct DirShared {
     pub(crate) settings: DirSettings,
     /// Set once the directory is open.
     pub(crate) checkpoints: Mutex<Option<Weak<dyn DirCheckpoints>>>,
-    pub(crate) inspector: Box<dyn InspectDamage>,
+    pub(crate) inspector: Inspector,
     /// Held by the recovery that saves a `.cut` file on a nearly full disk, so that no other one counts on the same space.
     pub(crate) saving_cut: Mutex<()>,
     pub(crate) rolls: RecentRolls,
@@ -74,7 +74,7 @@ impl DirShared {
         dir: &Path,
         anchor: DirAnchor,
         removals: Arc<Removals>,
-        inspector: Box<dyn InspectDamage>,
+        inspector: Inspector,
         settings: DirSettings,
         is_store: bool,
         store: hooks::SharedStore,

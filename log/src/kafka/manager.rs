@@ -16,7 +16,7 @@ use tracing::warn;
 use self::move_partition::Moves;
 use crate::embedded::hooks;
 use crate::error::{Error, Result, TopicProblem};
-use crate::kafka::config::topics_file::{TOPICS, Topic, problem};
+use crate::files::config::topics_file::{TOPICS, Topic, problem};
 use crate::kafka::config::{BrokerConfig, LogConfig};
 use crate::kafka::dir::{
     CallGuard, Compaction, DirMetrics, LoadOptions, LoadSummary, LockedDir, LogDir, LogDirOptions, Metrics,

@@ -14,6 +14,7 @@ pub(crate) mod group_commit;
 
 mod offsets;
 pub(crate) mod read;
+mod read_only;
 pub(crate) mod timestamp_lookup;
 pub(crate) mod waiters;
 
@@ -41,12 +42,9 @@ pub(crate) mod headroom;
 mod lease;
 mod lost_file;
 pub(crate) mod marks;
-pub(crate) mod metadata;
 pub(crate) mod needs;
 mod no_space;
 pub(crate) mod observer;
-pub(crate) mod offloaded;
-pub(crate) mod offset_checkpoint;
 mod own_state;
 mod planned_append;
 mod pressure;
@@ -74,8 +72,9 @@ use kseg_segment::{Segment, SegmentConfig};
 
 use crate::embedded::hooks;
 use crate::error::{Error, Result, is_lease_ended};
+use crate::files::config::folder_settings::FolderSettings;
+use crate::files::start_file::StartFile;
 use crate::kafka::config::LogConfig;
-use crate::kafka::config::folder_settings::FolderSettings;
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::pressure::PressureGauge;
@@ -192,7 +191,7 @@ pub(crate) struct Inner {
     pub(crate) group_commit: GroupCommit,
     /// The store's state of this log. Only [`hooks`] may look inside.
     pub(crate) store: hooks::PartitionStore,
-    pub(crate) start_file: start_file::StartFile,
+    pub(crate) start_file: StartFile,
     pub(crate) deleted: deletion::Deleted,
     /// The readers waiting for records.
     pub(crate) waiters: Arc<Waiters>,

@@ -14,8 +14,8 @@ use kseg_segment::{FileKind, Headers};
 use super::boundary::Prepend;
 use super::files::{parent, segment_error};
 use super::manifest::{self, Update};
-use crate::embedded::journal::parked;
 use crate::error::Result;
+use crate::files::parked;
 use crate::kafka::dir::move_folder::move_entry;
 use crate::kafka::partition::open::{Folder, LoadReport};
 

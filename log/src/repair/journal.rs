@@ -24,8 +24,8 @@ use super::action::backup_path;
 use super::plan::{Draft, Step, StepKind};
 use super::plan::{NEWER_FORMAT, refuse};
 use crate::embedded::dir::offline_replay::OfflineReplay;
-use crate::embedded::partition::restore::PENDING_FILE;
 use crate::error::Result;
+use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::inspect::read_only::journal::{
     Coverage, Damage, Missing, PendingFile, Summary, locate, valid_end,
 };
@@ -33,8 +33,8 @@ use crate::inspect::read_only::offloaded::stored_deletion;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::ConfigSources;
 use crate::kafka::dir_shared::policy::OnGap;
-use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
+use crate::own_files::PENDING;
 use crate::verify::journal::is_fixed_by_replay;
 use crate::verify::{Finding, Problem, Severity, Verifier};
 
@@ -324,7 +324,7 @@ fn apply_pending(
     partition: &TopicPartition,
     folder: &Path,
 ) -> Result<Draft> {
-    let (names, path, mut draft) = (backend.names(), folder.join(PENDING_FILE), Draft::default());
+    let (names, path, mut draft) = (backend.names(), folder.join(PENDING), Draft::default());
     match dir.pending(partition) {
         Err(error) if !crate::embedded::dir::replay::is_io(&error) => {
             let saved = backup_path(backend, &path)?;

@@ -17,15 +17,14 @@ use super::plan::{Draft, StepKind};
 use crate::embedded::dir::left_over::{LEFT_OVER, left_over_in};
 use crate::error::{Error, Result};
 use crate::file_limits;
-use crate::formats::manifest::Stored;
-use crate::formats::manifest::{Change, Manifest, ManifestWriter, PartitionClaim, TopicClaim};
+use crate::files::config::hidden_encodings::LOST_SETTINGS;
+use crate::files::config::saved::SavedConfig;
+use crate::files::config::topics_file::{Topic, Topics, new_id};
+use crate::files::manifest::{Change, Manifest, ManifestWriter, PartitionClaim, Stored, TopicClaim};
+use crate::files::partition_metadata::read_topic_id;
 use crate::inspect::read_only::losses::LossKind;
 use crate::inspect::read_only::snapshot::{DirSnapshot, DirState, FolderState};
 use crate::kafka::config::LogConfig;
-use crate::kafka::config::SavedConfig;
-use crate::kafka::config::hidden_encodings::LOST_SETTINGS;
-use crate::kafka::config::topics_file::{Topic, Topics, new_id};
-use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::topic_name::DirKind;
 use crate::own_files::{
     self, CONFIG, MANIFEST, POSITIONS_TOPIC, Place, TOPIC_CHANGES, TOPICS, removal_marker,

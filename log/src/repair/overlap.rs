@@ -11,7 +11,7 @@ use kseg_io_backends::Backend;
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use crate::error::Result;
-use crate::formats::manifest::SegmentClaim;
+use crate::files::manifest::SegmentClaim;
 use crate::inspect::read_only::image::find_batch;
 use crate::verify::walk::{Item, Walk};
 

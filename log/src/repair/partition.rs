@@ -21,13 +21,12 @@ use super::plan::{Draft, StepKind, refuse};
 use super::replay::Replay;
 use super::survey::{Expectations, Segment, Survey};
 use crate::error::{Error, Result};
+use crate::files::state::Checkpoint;
+use crate::files::unsynced_roll::UnsyncedRoll;
 use crate::inspect::read_only::journal::PendingFile;
 use crate::kafka::partition::needs::Needs;
-use crate::kafka::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
-use crate::kafka::partition::unsynced_rolls::UnsyncedRoll;
 use crate::order;
-use crate::own_files::NEEDS;
-use crate::own_files::ROLLING_CHECKPOINT;
+use crate::own_files::{NEEDS, REPAIR_UNFINISHED, ROLLING_CHECKPOINT, STATE};
 use crate::verify::walk::leader_epochs;
 use crate::verify::{Finding, Problem, Report, Severity};
 
@@ -183,18 +182,12 @@ impl Partition<'_> {
         }
         self.plan_epochs(&stored_epochs, remote_epochs, replay.epochs, start..end, &mut side)?;
         match state {
-            None => {
-                side.set_aside(dir.join(STATE_FILE), "it is damaged; the log will start at its first segment")
-            }
+            None => side.set_aside(dir.join(STATE), "it is damaged; the log will start at its first segment"),
             Some(Some(state)) if state.recovery_point() > end => {
-                side.replace(dir.join(STATE_FILE), state.changed_to(end), "lower the offsets to the log end")
+                side.replace(dir.join(STATE), state.changed_to(end), "lower the offsets to the log end")
             }
             Some(Some(state)) if state.claimed_start().is_some_and(|claimed| claimed < start) => side
-                .replace(
-                    dir.join(STATE_FILE),
-                    state.changed_to(end),
-                    "withdraw the claim to the lost segments",
-                ),
+                .replace(dir.join(STATE), state.changed_to(end), "withdraw the claim to the lost segments"),
             Some(_) => {}
         }
         self.accept_lost_snapshot(&mut side)?;

@@ -9,7 +9,7 @@ use super::boundary::EmptyTail;
 use super::files::Files;
 use super::plan::{Draft, StepKind};
 use crate::error::Result;
-use crate::kafka::partition::open::REPAIR_UNFINISHED;
+use crate::own_files::REPAIR_UNFINISHED;
 use crate::verify::walk::{Item, Walk};
 
 /// Plans to remove the empty batches at the start of a segment whose offsets the previous one has again.

@@ -12,8 +12,8 @@ use kseg_format::{
 
 use super::survey::Hole;
 use crate::error::Result;
+use crate::file_limits::DECOMPRESSED_MAX;
 use crate::inspect::read_only::file::{BufferedFile, field};
-use crate::kafka::partition::read::DECOMPRESSED_MAX;
 use crate::kafka::producer::ProducerEntry;
 use crate::verify::walk::reframe::set_frame;
 

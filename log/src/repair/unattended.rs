@@ -50,11 +50,11 @@ use super::files::Files;
 use super::plan::Draft;
 use super::{Repair, Step, StepKind, manifest};
 use crate::error::Result;
+use crate::files::start_file::StartFile;
 use crate::inspect::read_only::newest;
 use crate::inspect::read_only::offloaded::deleted_before;
 use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::dir_shared::policy::space_for_repair;
-use crate::kafka::partition::start_file::StartFile;
 use crate::order;
 
 /// The size limit for all `.cut` files of a store that repairs itself.

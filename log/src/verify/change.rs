@@ -19,7 +19,7 @@ use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::problem::Problem;
 use super::report::{Finding, Severity};
-use crate::formats::manifest::TopicClaim;
+use crate::files::manifest::TopicClaim;
 use crate::inspect::read_only::snapshot::{DirSnapshot, FolderStamps, Stamp};
 
 impl FolderStamps {

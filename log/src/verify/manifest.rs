@@ -7,10 +7,10 @@ use kseg_io_backends::Backend;
 use super::problem::Problem;
 use super::report::{Finding, Report, Severity};
 use crate::error::{Error, Result};
+use crate::files::config::saved::SavedConfig;
 use crate::inspect::read_only::journal::locate;
 use crate::inspect::read_only::losses::{Loss, LossKind};
 use crate::inspect::read_only::snapshot::DirSnapshot;
-use crate::kafka::config::SavedConfig;
 use crate::own_files::MANIFEST;
 
 /// Reports a lost journal.

@@ -22,6 +22,9 @@ use super::segment::{Segment, Summary, batches_only};
 use super::side_files::{self, FIRST_ENTRY_LINE};
 use super::transactions::Transactions;
 use crate::error::Error;
+use crate::files::offloaded::Offloaded;
+use crate::files::offset_checkpoint::CHECKPOINTS;
+use crate::files::state::Checkpoint;
 use crate::inspect::gap::{self, Gap, GapStatus, Marks};
 use crate::inspect::read_only::evidence;
 use crate::inspect::read_only::file::Result;
@@ -31,12 +34,9 @@ use crate::inspect::read_only::snapshot::take_left_over;
 use crate::inspect::rolling::is_rolling_log;
 use crate::kafka::config::has_broker_files;
 use crate::kafka::partition::needs::Needs;
-use crate::kafka::partition::offloaded::Offloaded;
-use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
-use crate::kafka::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 use crate::order;
-use crate::own_files::{ROLLING_CHECKPOINT, SETTINGS};
+use crate::own_files::{REPAIR_UNFINISHED, ROLLING_CHECKPOINT, SETTINGS, STATE};
 use crate::sync::Mutex;
 
 /// The size limit for a snapshot that is read whole to explain a gap.
@@ -146,7 +146,7 @@ impl<'a> Partition<'a> {
             partition.orphans.remove(base);
         }
         let stored = stored_log_start(backend, dir).map(|own| own.offset).unwrap_or_else(|error| {
-            report.add(Finding::new(Problem::Content, &dir.join(STATE_FILE), error.to_string()));
+            report.add(Finding::new(Problem::Content, &dir.join(STATE), error.to_string()));
             None
         });
         if has_settings {

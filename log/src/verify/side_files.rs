@@ -12,8 +12,8 @@ use super::problem::Problem;
 use super::report::{Finding, Report};
 use crate::error::Error;
 use crate::file_limits;
+use crate::files::config::folder_settings;
 use crate::inspect::read_only::file::{BufferedFile, Result, field};
-use crate::kafka::config::folder_settings;
 
 /// The line of the first entry in a checkpoint file.
 pub const FIRST_ENTRY_LINE: usize = 3;

@@ -18,15 +18,15 @@ use super::report::{FINDINGS_MAX, Finding, Report};
 use super::segment::batches_only;
 use super::side_files::{self};
 use super::{journal, manifest};
-use crate::embedded::partition::restore::PENDING_FILE;
+use crate::files::offset_checkpoint::CHECKPOINTS;
 use crate::inspect::read_only::file::BufferedFile;
 use crate::inspect::read_only::layout::is_redpanda_name;
 use crate::inspect::read_only::lone::has_own_checkpoint;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::inspect::read_only::snapshot::{FolderState, LOADS, Stamp};
 use crate::kafka::config::{ConfigResolver, ConfigSources};
-use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::topic_name::{DirKind, REMOTE_LOG_INDEX_CACHE, parse_dir_name};
+use crate::own_files::PENDING;
 use crate::sync::{AtomicU64, AtomicUsize, Ordering, for_each};
 
 /// The thread limit, which bounds memory and open files.
@@ -125,7 +125,7 @@ impl<'a> Verifier<'a> {
                 });
                 journal::backlog(backend, &dir, &mut report);
             }
-            (_, PENDING_FILE) => journal::backlog(backend, &parent(path), &mut report),
+            (_, PENDING) => journal::backlog(backend, &parent(path), &mut report),
             _ if kseg_journal::internal::FILE_NAMES.contains(&name) => {
                 let root = parent(path);
                 journal::damage(backend, &root, &mut report);

@@ -17,11 +17,11 @@ use kseg_io_backends::{Backend, IoError};
 use super::problem::Problem;
 use super::report::{Finding, Report};
 use super::side_files;
+use crate::file_limits::DECOMPRESSED_MAX;
 use crate::inspect::read_only::file::{BufferedFile, Result};
 use crate::inspect::read_only::scanner::Scanner;
 use crate::inspect::read_only::scanner::resync::width;
 use crate::inspect::read_only::unfinished::{Progress, WriteOrder, pending_writer, progress};
-use crate::kafka::partition::read::DECOMPRESSED_MAX;
 
 pub(super) use crate::inspect::read_only::scanner::resync::span;
 

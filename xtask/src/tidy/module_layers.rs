@@ -16,10 +16,10 @@ use self::parts::Parts;
 const ORDERS: &[(&str, &str)] = &[
     (
         "log/src",
-        "guides, internal > api, repair > verify > everyday, manager, model, store_api > dir, standalone > record_reader, commit, opening \
-         > read_only > journal > gap, partition, rolling > dir_shared, chunk > manifest, space_needs \
-         > producer, leader_epoch, config > topic_name, own_files, file_limits \
-         > runtime > error > order, sync",
+        "guides, internal > api, repair > verify > everyday, manager, model, store_api > dir > record_reader, commit \
+         > journal > partition > dir_shared > read_only > gap, rolling, chunk, state, parked > manifest, space_needs \
+         > producer, leader_epoch, config > offset_checkpoint, offloaded, partition_metadata, segment_names, start_file, swap_list, unsynced_roll \
+         > topic_name, own_files, file_limits > runtime > error > order, sync",
     ),
     (
         "store/src",
@@ -37,7 +37,7 @@ const ORDERS: &[(&str, &str)] = &[
 ];
 
 /// The modules of `log` that only group others. The layers apply to their children, and those of one name share a layer.
-const GROUPS: [&str; 4] = ["kafka", "embedded", "inspect", "formats"];
+const GROUPS: [&str; 4] = ["kafka", "embedded", "inspect", "files"];
 
 /// The module through which all layers of `kafka` call `embedded`. It has no layer of its own.
 const HOOKS: &str = "hooks";

@@ -22,7 +22,7 @@ use crate::embedded::journal::{EntryKind, SharedJournal, device_error};
 use crate::embedded::partition::membership::{Admission, Ticket};
 use crate::embedded::partition::tail::Combine;
 use crate::error::{Error, Result};
-use crate::formats::chunk::{Chunk, ChunkKind};
+use crate::files::chunk::{Chunk, ChunkKind};
 use crate::kafka::dir_shared::health::offline_on_panic;
 use crate::kafka::partition::Log;
 

@@ -9,11 +9,12 @@ use kseg_segment::{FileKind, Suffix, file_name};
 use tracing::warn;
 
 use crate::error::Result;
-use crate::formats::manifest::PartitionClaim;
+use crate::files::manifest::PartitionClaim;
+use crate::files::start_file::StartFile;
 use crate::inspect::read_only::snapshot::{DirSnapshot, DirState, take_left_over};
 use crate::kafka::dir::remove_in_place::move_partition_folder;
-use crate::kafka::partition::start_file::{self, StartFile};
 use crate::kafka::topic_name::{DirKind, dir_name};
+use crate::own_files::LOG_START;
 use crate::runtime::random::unique;
 
 /// The reason that is reported for each such file.
@@ -43,7 +44,7 @@ pub(crate) fn set_aside_left_over(backend: &dyn Backend, snapshot: &DirSnapshot)
             file => file?.offset(),
         };
         if snapshot.is_left_over_start(&folder.partition, offset) {
-            set_aside(backend, vec![folder.path.join(start_file::FILE_NAME)])?;
+            set_aside(backend, vec![folder.path.join(LOG_START)])?;
         }
         if let Some(base) = snapshot.left_over_base(&folder.partition) {
             set_aside_segment(backend, &folder.path, base)?;

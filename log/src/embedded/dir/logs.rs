@@ -6,7 +6,7 @@ use kseg_format::TopicPartition;
 
 use super::left_over::{left_over_in, set_aside};
 use crate::error::{Error, Result};
-use crate::formats::manifest::PartitionClaim;
+use crate::files::manifest::PartitionClaim;
 use crate::inspect::read_only::losses::{check_last_batch, first_epoch_start};
 use crate::inspect::read_only::snapshot::log_start;
 use crate::kafka::dir::DirInner;

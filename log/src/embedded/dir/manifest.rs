@@ -9,9 +9,9 @@ use kseg_segment::{FileKind, Suffix, file_name};
 
 use crate::embedded::dir_shared::resume::ClosedLog;
 use crate::embedded::journal::claim::After;
-use crate::embedded::journal::parked;
 use crate::error::{Error, Result};
-use crate::formats::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
+use crate::files::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
+use crate::files::parked;
 use crate::inspect::read_only::losses::{self, Loss, LossKind, REMEDY};
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::ConfigResolver;

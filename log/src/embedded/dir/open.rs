@@ -13,14 +13,15 @@ use crate::embedded::dir_shared::SharedStore;
 use crate::embedded::dir_shared::resume::ResumePoints;
 use crate::embedded::journal::SharedJournal;
 use crate::error::Result;
-use crate::formats::manifest::{ManifestWriter, Stored};
+use crate::files::manifest::{ManifestWriter, Stored};
+use crate::inspect::read_only::remains::Inspector;
 use crate::inspect::read_only::snapshot::{DirSnapshot, DirState};
 use crate::kafka::config::has_broker_files;
 use crate::kafka::dir::open::Opening;
 use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
-use crate::kafka::dir_shared::policy::{InspectDamage, OnGap, SurveySegments};
+use crate::kafka::dir_shared::policy::{OnGap, SurveySegments};
 use crate::kafka::dir_shared::settings::DirSettings;
 use crate::own_files::STATE;
 use crate::runtime::background_error::BackgroundErrors;
@@ -122,7 +123,7 @@ impl StoreFiles {
         options: &LogDirOptions,
         path: &Path,
         (anchor, removals): (DirAnchor, Arc<Removals>),
-        inspector: Box<dyn InspectDamage>,
+        inspector: Inspector,
         settings: DirSettings,
         errors: &BackgroundErrors,
     ) -> (DirStore, Arc<DirShared>) {

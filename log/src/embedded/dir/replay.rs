@@ -38,12 +38,14 @@ use kseg_io_backends::{OpenHow, Verdict};
 use kseg_journal::Event;
 use kseg_segment::internal::{persist_marked, unused_cut_name};
 
-use crate::embedded::journal::parked;
-use crate::embedded::partition::restore::{Applied, PENDING_FILE, Restore, SideFile};
+use crate::embedded::partition::restore::{Applied, Restore, SideFile};
 use crate::error::class::{ErrorClass, is_permission_denied};
 use crate::error::{Error, Result};
-use crate::formats::chunk::{Chunk, ChunkKind};
-use crate::formats::manifest::Change;
+use crate::files::chunk::{Chunk, ChunkKind};
+use crate::files::manifest::Change;
+use crate::files::offset_checkpoint::OffsetCheckpoint;
+use crate::files::parked;
+use crate::files::partition_metadata::read_topic_id;
 use crate::inspect::read_only::journal::{Damage, Summary, lost_chunks, take_valid_chunk};
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::dir::checkpoints::Offsets;
@@ -52,8 +54,7 @@ use crate::kafka::dir_shared::policy::{OnGap, RecoveryMode, space_for_repair};
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
-use crate::kafka::partition::metadata::read_topic_id;
-use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::own_files::PENDING;
 use crate::sync::{Mutex, for_each};
 
 /// The number of bytes that are sorted by partition before they are applied. It bounds the memory of a replay.
@@ -555,7 +556,7 @@ impl Replay<'_> {
     }
 
     fn defer(&self, partition: &TopicPartition) -> Result<Sink> {
-        let path = self.dir.folder(partition).join(PENDING_FILE);
+        let path = self.dir.folder(partition).join(PENDING);
         SideFile::create(&*self.dir.options.backend, &path).map(Sink::Pending)
     }
 

@@ -26,14 +26,14 @@ use crate::embedded::dir_shared::resume::{ClosedLog, Due, Entry, Key, Table, rec
 use crate::embedded::partition::resume::UnsyncedPoint;
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
-use crate::formats::manifest::Stored;
+use crate::files::config::saved::SavedConfig;
+use crate::files::manifest::Stored;
+use crate::files::offloaded::Offloaded;
 use crate::inspect::read_only::snapshot::DirSnapshot;
-use crate::kafka::config::SavedConfig;
 use crate::kafka::dir::{DirInner, LogDir};
-use crate::kafka::partition::offloaded::Offloaded;
-use crate::kafka::partition::{Log, start_file};
+use crate::kafka::partition::Log;
 use crate::order;
-use crate::own_files::DAMAGED_PREFIX;
+use crate::own_files::{DAMAGED_PREFIX, LOG_START};
 use crate::sync::{Mutex, Ordering, for_each};
 
 /// A partition gets a new point for this part of the size limit. Scanning less is cheaper than the syncs.
@@ -160,7 +160,7 @@ impl DirInner {
             bytes.extend_from_slice(file.name.as_encoded_bytes());
             bytes.extend_from_slice(&file.len.to_be_bytes());
             // This file is overwritten in place.
-            if file.name == start_file::FILE_NAME {
+            if file.name == LOG_START {
                 let path = self.folder(partition).join(&file.name);
                 bytes.extend(self.options.backend.names().read(&path, 4096).ok()??);
             }

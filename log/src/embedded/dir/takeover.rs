@@ -8,8 +8,8 @@ use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
 
 use crate::error::{Error, Result};
+use crate::files::config::topic_changes::ChangeLog;
 use crate::inspect::read_only::snapshot::DirSnapshot;
-use crate::kafka::config::topic_changes::ChangeLog;
 use crate::own_files::MANIFEST;
 
 /// A directory whose manifest has been checked, and still has its seal.

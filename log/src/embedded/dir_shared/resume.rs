@@ -16,7 +16,7 @@ use kseg_segment::internal::ResumePoint;
 
 use crate::error::Result;
 use crate::file_limits;
-use crate::formats::manifest::{Change, ManifestWriter, PartitionClaim};
+use crate::files::manifest::{Change, ManifestWriter, PartitionClaim};
 use crate::own_files::OLD_RESUME_POINTS;
 
 use crate::sync::{AtomicU64, Mutex, Ordering};

@@ -17,9 +17,9 @@ use super::stalled::{Stalled, first_error};
 use super::{SharedJournal, for_each_log_on};
 use crate::embedded::partition::membership::Admission;
 use crate::error::{Error, Result};
+use crate::files::partition_metadata::read_topic_id;
 use crate::kafka::dir_shared::health::offline_on_panic;
 use crate::kafka::partition::Inner;
-use crate::kafka::partition::metadata::read_topic_id;
 use crate::sync::Mutex;
 
 /// The topics of the partitions that were deleted while the journal held their chunks, with the number of such deletions.

@@ -13,7 +13,7 @@ use kseg_journal::{Journal, Mark};
 
 use super::SharedJournal;
 use crate::error::Result;
-use crate::formats::manifest::Change;
+use crate::files::manifest::Change;
 
 /// The most commits in one period of the checkpoint timer that write to the manifest themselves.
 const IMMEDIATE_MAX: u32 = 1000;

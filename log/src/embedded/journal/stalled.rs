@@ -18,7 +18,7 @@ use super::SharedJournal;
 use super::checkpoint::{Scope, Stop};
 use super::schedule::Task;
 use crate::error::{Error, Result};
-use crate::formats::chunk::{Chunk, ChunkKind};
+use crate::files::chunk::{Chunk, ChunkKind};
 use crate::kafka::partition::Inner;
 
 /// The time between attempts to flush the stalled logs.

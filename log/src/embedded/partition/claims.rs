@@ -1,4 +1,4 @@
-//! Keeps the claim about a store's log in the [manifest](crate::formats::manifest) up to date.
+//! Keeps the claim about a store's log in the [manifest](crate::files::manifest) up to date.
 //!
 //! Lock order: the writer lock, the log's [`Claims`], the manifest.
 
@@ -9,7 +9,7 @@ use kseg_format::Offset;
 use kseg_segment::Finished;
 
 use crate::error::Result;
-use crate::formats::manifest::{ALL_SEGMENTS, Change, ManifestWriter, PartitionClaim, SegmentClaim};
+use crate::files::manifest::{ALL_SEGMENTS, Change, ManifestWriter, PartitionClaim, SegmentClaim};
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::marks::Marks;
 use crate::sync::Mutex;

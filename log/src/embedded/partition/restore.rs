@@ -28,18 +28,15 @@ use crate::embedded::partition::membership::DirJournal;
 use crate::embedded::partition::tail::{Block, Budget, Combine};
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
-use crate::formats::chunk::{Chunk, ChunkKind};
-use crate::formats::manifest::{Change, ManifestWriter};
+use crate::file_limits::PENDING_SIZE_MAX;
+use crate::files::chunk::{Chunk, ChunkKind};
+use crate::files::manifest::{Change, ManifestWriter};
 use crate::kafka::dir_shared::policy::{OnGap, space_for_repair};
 use crate::kafka::partition::Log;
 use crate::kafka::partition::read::Isolation;
 use crate::own_files;
 use crate::sync::Ordering;
 
-/// The file in a partition's folder that holds its chunks if the log could not be opened for a replay.
-pub(crate) const PENDING_FILE: &str = own_files::PENDING;
-/// The size limit for reading that file.
-pub(crate) const PENDING_SIZE_MAX: u64 = 1 << 31;
 /// The most bytes that are compared or appended at once.
 const STEP: usize = 1 << 20;
 /// The most offsets that one empty batch covers.
@@ -342,9 +339,9 @@ impl Restore {
 }
 
 impl Log {
-    /// Applies and removes the [`PENDING_FILE`], if there is one.
+    /// Applies and removes the [`own_files::PENDING`], if there is one.
     pub(crate) fn restore_pending(&mut self, on_gap: OnGap) -> Result<()> {
-        let (backend, path) = (self.inner.backend.clone(), self.dir().join(PENDING_FILE));
+        let (backend, path) = (self.inner.backend.clone(), self.dir().join(own_files::PENDING));
         let Some(bytes) = backend.names().read(&path, PENDING_SIZE_MAX)?.map(Bytes::from) else {
             return Ok(());
         };

@@ -18,8 +18,8 @@ use kseg_segment::Segment;
 
 use crate::embedded::dir_shared::resume::{ClosedLog, Key, Point, Table, record};
 use crate::error::Result;
+use crate::files::partition_metadata::read_topic_id;
 use crate::kafka::partition::background::Deferred;
-use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::{Inner, Log};
 use crate::sync::Mutex;
 

@@ -17,7 +17,6 @@
 //! Lock order: `writing`, the log's writer lock, `blocks`, the log's marks.
 
 mod merge;
-pub(crate) mod recut;
 #[cfg(test)]
 #[cfg(not(loom))]
 mod tests;

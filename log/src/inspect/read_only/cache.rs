@@ -18,8 +18,8 @@ use super::layout::SegmentSet;
 use super::partition::ClaimedStart;
 use super::snapshot::Stamp;
 use super::tail::JournalView;
-use crate::formats::manifest::PartitionClaim;
-use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
+use crate::files::manifest::PartitionClaim;
+use crate::files::offset_checkpoint::CHECKPOINTS;
 use crate::sync::Mutex;
 
 /// The state shared by the readers of one partition on one backend. It keeps no file open.

@@ -9,8 +9,8 @@ use kseg_segment::RollingLog;
 
 use super::journal::locate;
 use super::snapshot::DirSnapshot;
+use crate::files::state::Checkpoint;
 use crate::inspect::rolling::is_rolling_log;
-use crate::kafka::partition::open::Checkpoint;
 
 /// Returns whether the checkpoint of the standalone log in `dir` shows that `gap`, which ends at a segment, had records.
 pub(crate) fn is_claimed_by_log(backend: &dyn Backend, dir: &Path, gap: &Range<Offset>) -> bool {

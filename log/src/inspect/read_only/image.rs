@@ -18,7 +18,7 @@ use super::partition::Partition;
 use super::runs::{BatchRuns, Run};
 use super::scanner::Scanner;
 use crate::error::Error;
-use crate::kafka::config::topics_file::TOPICS;
+use crate::files::config::topics_file::TOPICS;
 
 /// The contents of `kseg-topics.json` while a backup is unfinished. A parser reports the unknown field by its name.
 pub const BACKUP_NOTICE: &[u8] = b"{\"this backup is unfinished; run the backup again\": true}\n";
@@ -39,7 +39,7 @@ pub fn is_unfinished_backup(backend: &dyn Backend, root: &Path) -> Result<bool, 
 
 /// Returns the topic id in a partition's folder, if it has one.
 pub fn topic_id(backend: &dyn Backend, folder: &Path) -> Result<Option<Uuid>, Error> {
-    crate::kafka::partition::metadata::read_topic_id(backend, folder)
+    crate::files::partition_metadata::read_topic_id(backend, folder)
 }
 
 /// Returns the log start offset and the segments that recovery would keep.

@@ -18,8 +18,7 @@ use super::journal::locate;
 use super::layout::{Layout, SegmentSet};
 use super::partition::Partition;
 use super::snapshot::{DirSnapshot, Stamp};
-use crate::formats::manifest::ManifestCursor;
-use crate::formats::manifest::SegmentClaim;
+use crate::files::manifest::{ManifestCursor, SegmentClaim};
 use crate::own_files::{MANIFEST, TOPIC_CHANGES, TOPICS};
 
 /// The files of a data directory that a check for losses reads.

@@ -36,14 +36,14 @@ use super::remains::examine;
 use super::scanner::Scanner;
 use super::snapshot::DirSnapshot;
 use super::tail::JournalView;
-use crate::embedded::journal::parked;
-use crate::embedded::partition::restore::PENDING_FILE;
 use crate::error::Error;
-use crate::formats::chunk::Chunk;
-use crate::kafka::config::topics_file::TOPICS;
-use crate::kafka::dir_shared::policy::Remains;
-use crate::kafka::partition::metadata::read_topic_id;
+use crate::files::chunk::Chunk;
+use crate::files::config::topics_file::TOPICS;
+use crate::files::parked;
+use crate::files::partition_metadata::read_topic_id;
+use crate::inspect::read_only::remains::Remains;
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
+use crate::own_files::PENDING;
 use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 
@@ -359,8 +359,8 @@ pub fn only_in_journal(backend: &dyn Backend, folder: &Path) -> Result<Option<Ra
 pub(super) fn check(backend: &dyn Backend, folder: &Path) -> Result<(), ReadError> {
     let Some((root, _)) = locate(folder) else { return Ok(()) };
     // Listing the folder reports a path that is not one.
-    if matches!(backend.names().stat(&folder.join(PENDING_FILE)), Ok(Some(_))) {
-        return Err(waiting_records(folder, &root, PENDING_FILE.as_ref()));
+    if matches!(backend.names().stat(&folder.join(PENDING)), Ok(Some(_))) {
+        return Err(waiting_records(folder, &root, PENDING.as_ref()));
     }
     check_frames(backend, folder)
 }

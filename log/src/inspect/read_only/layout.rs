@@ -16,12 +16,12 @@ use super::partition::Partition;
 use super::snapshot::{Stamp, take_left_over};
 use super::tail::{Journalled, Polled};
 use super::unfinished::{Progress, progress};
-use crate::embedded::partition::restore::PENDING_FILE;
 use crate::error::Error;
-use crate::formats::manifest::PartitionClaim;
-use crate::kafka::partition::open::parse_own_name;
-use crate::kafka::partition::segment_swap::outcome::SwapOutcome;
-use crate::kafka::partition::segment_swap::parse_list_name;
+use crate::files::manifest::PartitionClaim;
+use crate::files::segment_names::parse_own_name;
+use crate::files::swap_list::outcome::SwapOutcome;
+use crate::files::swap_list::parse_list_name;
+use crate::own_files::PENDING;
 use crate::sync::Mutex;
 
 /// The number of times an operation is retried after a writer changed the files.
@@ -196,7 +196,7 @@ impl Layout {
         if let Some(journal) =
             partition.journal.as_ref().filter(|_| listing.has_pending && partition.pending().is_none())
         {
-            return Err(waiting_records(&partition.dir, &journal.root, PENDING_FILE.as_ref()));
+            return Err(waiting_records(&partition.dir, &journal.root, PENDING.as_ref()));
         }
 
         Layout::of_listing(&*partition.backend, &partition.dir, listing).map_err(|error| match error {
@@ -306,7 +306,7 @@ impl FromIterator<(String, u64)> for Listing {
                 }
             } else if let Some(list) = parse_list_name(&name) {
                 listing.swap_lists.insert(list, name);
-            } else if name == PENDING_FILE {
+            } else if name == PENDING {
                 listing.has_pending = true;
             }
         }

@@ -1,4 +1,4 @@
-//! Compares the files of a store with the claims of its [manifest](crate::formats::manifest), without changing any file.
+//! Compares the files of a store with the claims of its [manifest](crate::files::manifest), without changing any file.
 //!
 //! Opening, readers, the verifier, repair, backups and uploads all find losses here.
 
@@ -22,13 +22,13 @@ use super::layout::{Layout, SegmentFile};
 use super::offloaded::deleted_before;
 use super::scanner::Scanner;
 use super::snapshot::{DirSnapshot, FolderState, LOADS, Stamp, take_left_over};
-use crate::embedded::journal::parked;
 use crate::error::{Error, Result};
 use crate::file_limits;
-use crate::formats::manifest::{Manifest, PartitionClaim, SegmentClaim, TopicClaim};
-use crate::kafka::config::topics_file::Topics;
-use crate::kafka::partition::metadata::read_topic_id;
-use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::files::config::topics_file::Topics;
+use crate::files::manifest::{Manifest, PartitionClaim, SegmentClaim, TopicClaim};
+use crate::files::offset_checkpoint::OffsetCheckpoint;
+use crate::files::parked;
+use crate::files::partition_metadata::read_topic_id;
 use crate::order;
 use crate::own_files::{MANIFEST, TOPICS};
 

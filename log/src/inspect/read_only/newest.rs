@@ -16,8 +16,8 @@ use super::losses::{REMEDY, list};
 use super::remains::examine;
 use super::scanner::Scanner;
 use super::snapshot::DirSnapshot;
-use crate::embedded::journal::parked;
 use crate::error::{Error, Result};
+use crate::files::parked;
 
 /// Fails if the journal of the copy in `root` has lost more than the ends of its files. The store must have no writer.
 pub(crate) fn check_journal(backend: &dyn Backend, root: &Path) -> Result<()> {

@@ -13,9 +13,9 @@ use super::partition::Partition;
 use super::snapshot::DirSnapshot;
 use super::tail::JournalView;
 use crate::error::{Error, Result};
-use crate::kafka::partition::offloaded::Offloaded;
-use crate::kafka::partition::open::Checkpoint;
-use crate::kafka::partition::start_file::StartFile;
+use crate::files::offloaded::Offloaded;
+use crate::files::start_file::StartFile;
+use crate::files::state::Checkpoint;
 use crate::own_files::LOG_START;
 
 /// Returns the offset below which records were deleted on request. Lost files and offloading do not raise it.

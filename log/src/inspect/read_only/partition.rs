@@ -23,13 +23,13 @@ use super::scanner::Scanner;
 use super::snapshot::{DirSnapshot, Stamp, log_start};
 use super::tail::{JournalView, Loaded, Polled};
 use crate::error::Error;
-use crate::formats::manifest::PartitionClaim;
+use crate::files::manifest::PartitionClaim;
+use crate::files::offset_checkpoint::CHECKPOINTS;
+use crate::files::partition_metadata::read_topic_id;
+use crate::files::state::Checkpoint;
 use crate::inspect::gap;
 use crate::inspect::rolling::is_rolling_log;
 use crate::kafka::config::{ConfigResolver, ConfigSources};
-use crate::kafka::partition::metadata::read_topic_id;
-use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
-use crate::kafka::partition::open::Checkpoint;
 use crate::kafka::topic_name::parse_dir_name;
 use crate::own_files::{MANIFEST, PENDING, TOPIC_CHANGES};
 
@@ -43,7 +43,7 @@ pub(super) struct ClaimedStart {
 
 /// The location of a partition.
 #[derive(Debug)]
-pub(super) struct Partition {
+pub(crate) struct Partition {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) dir: PathBuf,
     /// Whether `dir` is one `.log` file that is read as a whole log.
@@ -89,7 +89,7 @@ impl Partition {
     /// Works like [`with_journal`](Self::with_journal), and includes a pending file that only continues the log.
     ///
     /// Fails if a reader would still miss acknowledged records.
-    pub(super) fn with_pending(dir: &Path, backend: Arc<dyn Backend>) -> Result<Self> {
+    pub(crate) fn with_pending(dir: &Path, backend: Arc<dyn Backend>) -> Result<Self> {
         let mut partition = Self::with_journal(dir, backend, Arc::default());
         match journal::check(&*partition.backend, dir) {
             Err(ReadError::ReplayNeeded { .. }) if partition.include_pending()? => {
@@ -341,7 +341,7 @@ impl Partition {
     }
 
     /// Calls [`find_losses`](Self::find_losses), and fails for a loss that a reader could not report at its offset.
-    pub(super) fn checked(mut self) -> Result<Self> {
+    pub(crate) fn checked(mut self) -> Result<Self> {
         let snapshot = self.find_losses()?;
         if let Some(loss) = snapshot.journal_loss(&*self.backend).map_err(ReadError::Log)? {
             return Err(ReadError::Log(loss.into()));

@@ -21,62 +21,12 @@ use super::scanner::Step;
 use super::tail::{Journalled, Loaded};
 use super::{gaps, journal, offloaded, search};
 use crate::error::Error;
-use crate::kafka::partition::Log;
 use crate::sync::Mutex;
 
 /// Apparent damage is read again this many times, because the buffered bytes can be older than a flush or a truncation.
 const DAMAGE_RETRIES: u32 = 3;
 
-/// # Opening read-only
-impl Log {
-    /// Opens the log in `dir` for reading, positioned at the log start offset.
-    ///
-    /// The reader writes nothing, takes no lock and maps no file, so it is safe next to a running broker or another writer.
-    ///
-    /// It returns only records that survive a power loss. If no checkpoint shows that a batch is durable, it syncs the files first.
-    ///
-    /// ```
-    /// use kseg_log::read::ReadEvent;
-    /// use kseg_log::Log;
-    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (dir, backend) = (std::path::Path::new("/data/orders-0"), kseg_io_backends::open("memory")?);
-    /// # let log = Log::open_replica(dir, kseg_log::OpenOptions::new(backend.clone()))?;
-    /// # let (mut builder, mut bytes) = (kseg_format::RecordBatchBuilder::new(Default::default()), bytes::BytesMut::new());
-    /// # builder.append(Some(kseg_format::Timestamp::new(1)), None, Some(b"value"), &[])?;
-    /// # builder.finish(&mut bytes)?;
-    /// # log.append_as_leader(bytes, kseg_format::LeaderEpoch::new(0), kseg_format::Origin::Client)?;
-    ///
-    /// let mut reader = Log::open_read_only(dir, backend)?;
-    /// let mut scratch = Vec::new();
-    /// while let Some(event) = reader.next_event()? {
-    ///     match event {
-    ///         ReadEvent::Batch { batch, from, .. } if !batch.is_control() => {
-    ///             for record in batch.records(&mut scratch, 64 << 20)? {
-    ///                 let record = record?;
-    ///                 if record.offset() >= from {
-    ///                     println!("{}: {:?}", record.offset(), record.value());
-    ///                 }
-    ///             }
-    ///         }
-    ///         ReadEvent::Warning(warning) => eprintln!("{warning}"),
-    ///         _ => {}
-    ///     }
-    /// }
-    /// reader.check_tail()?;
-    /// # assert_eq!(reader.position().get(), 1);
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// Fails if `dir` cannot be listed or contains no segments, and with [`ReadError::ReplayNeeded`] if a crash has left
-    /// records that only a repair can reach. A partition that has a topic id and has never had a segment is an empty log.
-    pub fn open_read_only(dir: &Path, backend: Arc<dyn Backend>) -> Result<LogReader, ReadError> {
-        LogReader::open(Partition::with_pending(dir, backend)?.checked()?)
-    }
-}
-
-/// Works like [`Log::open_read_only`], and reuses the work of earlier readers. A `cache` serves one `dir` and `backend`.
+/// Works like [`Log::open_read_only`](crate::Log::open_read_only), and reuses the work of earlier readers. A `cache` serves one `dir` and `backend`.
 ///
 /// Any pending file fails it with [`ReadError::ReplayNeeded`].
 pub fn open_cached(dir: &Path, backend: Arc<dyn Backend>, cache: &Arc<ReadCache>) -> Result<LogReader> {
@@ -139,7 +89,7 @@ impl LogReader {
         LogReader::open(partition.checked()?)
     }
 
-    fn open(mut partition: Partition) -> Result<LogReader> {
+    pub(crate) fn open(mut partition: Partition) -> Result<LogReader> {
         let topic_id = partition.topic_id();
         let recovery_point = partition.checkpoint(RECOVERY_POINTS).ok().flatten().max(partition.durable_end);
         let closed_end = recovery_point.or_else(|| partition.rolling_end());
@@ -178,7 +128,7 @@ impl LogReader {
     }
 }
 
-/// A read-only position in a log, created by [`Log::open_read_only`].
+/// A read-only position in a log, created by [`Log::open_read_only`](crate::Log::open_read_only).
 ///
 /// After a crash, the reader returns the batches that recovery would keep. Next to a live writer, it follows rolls, retention,
 /// compaction and truncation, and reports lost or overwritten records as a [`ReadWarning`].

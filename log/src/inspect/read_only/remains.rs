@@ -11,7 +11,6 @@ use kseg_io_backends::{Backend, IoError};
 use super::file::{BufferedFile, field};
 use super::journal::{Coverage, PendingFile, Summary};
 use super::scanner::Scanner;
-use crate::kafka::dir_shared::policy::{InspectDamage, Pattern, Remains};
 use crate::sync::Mutex;
 
 /// The unit in which a power loss drops writes.
@@ -21,7 +20,34 @@ const ZEROS_MIN: u64 = 64;
 /// The largest range that is searched for a changed bit. In a larger one, other damage too often looks the same.
 const BIT_SEARCH_MAX: u64 = 1 << 20;
 
-/// The inspector for the logs of one data directory.
+/// The part of a segment from its first invalid batch on.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Remains {
+    /// The offset after the last intact batch.
+    pub(crate) end: Offset,
+    /// Whether the journal's records start after the invalid batch. A batch is journalled only if all earlier ones are
+    /// journalled or durable.
+    pub(crate) precedes_journal: bool,
+    /// The pattern of the invalid bytes, if intact batches that the journal lacks follow them.
+    pub(crate) pattern: Option<Pattern>,
+    /// Whether a replay restores the invalid batch and all later ones.
+    pub(crate) is_journalled: bool,
+    /// The size without preallocated space.
+    pub(crate) len: u64,
+}
+
+/// The causes that can explain invalid bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pattern {
+    /// A sector ends in zeros, as after a lost write.
+    LostSector,
+    /// So does one here, but one changed bit also explains the checksum. A torn batch of 1 MB has that chance in 540.
+    LostSectorOrBit,
+    /// No write is missing.
+    Changed,
+}
+
+/// A search for intact batches after damage, in the logs of one data directory. It also reads the journal.
 pub(crate) struct Inspector {
     backend: Arc<dyn Backend>,
     root: PathBuf,
@@ -46,25 +72,27 @@ impl Inspector {
         };
         Ok(summary.coverage(&*self.backend, folder)?.cloned().unwrap_or_default())
     }
-}
 
-impl InspectDamage for Inspector {
-    fn deleted_before(&self, folder: &Path) -> crate::Result<Offset> {
+    /// Returns the offset of the latest deletion in `folder`, which may not have been replayed yet.
+    pub(crate) fn deleted_before(&self, folder: &Path) -> crate::Result<Offset> {
         super::offloaded::deleted_before(&*self.backend, folder)
     }
 
-    fn replay_start(&self, folder: &Path) -> Result<Offset, IoError> {
+    /// Returns the offset from which the journal has all records of `folder`, or 0 if it has none.
+    pub(crate) fn replay_start(&self, folder: &Path) -> Result<Offset, IoError> {
         Ok(self.coverage(folder)?.last_run().start)
     }
 
-    fn inspect(&self, segment: &Path, position: u64, offset: Offset) -> Result<Remains, IoError> {
+    /// Examines `segment` from the invalid batch at `position`, which should start at `offset`.
+    pub(crate) fn inspect(&self, segment: &Path, position: u64, offset: Offset) -> Result<Remains, IoError> {
         let coverage = self.coverage(segment.parent().unwrap_or(segment))?;
         let mut scanner = Scanner::new(BufferedFile::open(&*self.backend, segment)?);
         scanner.seek(position);
         examine(&mut scanner, offset, &coverage)
     }
 
-    fn hides_batch(&self, segment: &Path, position: u64, offset: Offset) -> Result<bool, IoError> {
+    /// Returns whether an intact batch follows the seemingly incomplete one at `position`. Does not read the journal.
+    pub(crate) fn hides_batch(&self, segment: &Path, position: u64, offset: Offset) -> Result<bool, IoError> {
         let mut scanner = Scanner::new(BufferedFile::open(&*self.backend, segment)?);
         scanner.seek(position);
         Ok(scanner.file.header(position)?.is_some()

@@ -12,7 +12,7 @@ use super::file::BufferedFile;
 use super::hints::seek_offset;
 use super::layout::SegmentFile;
 use super::scanner::Scanner;
-use crate::embedded::partition::tail::recut::split_last;
+use crate::inspect::read_only::recut::split_last;
 
 /// The size of a read, unless one batch is larger.
 const STEP: u64 = 1 << 20;

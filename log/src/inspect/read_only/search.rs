@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::path::PathBuf;
 
-use kseg_format::{BatchHeader, Offset, Timestamp};
+use kseg_format::{Batch, BatchHeader, DecodeError, Offset, Timestamp};
 
 use super::cursor::Cursor;
 use super::event::{ReadWarning, Result};
@@ -12,8 +12,7 @@ use super::partition::Partition;
 use super::scanner::{ScanError, Scanner};
 use super::snapshot::Stamp;
 use super::{gaps, hints};
-use crate::kafka::partition::read::DECOMPRESSED_MAX;
-use crate::kafka::partition::timestamp_lookup::first_since;
+use crate::file_limits::DECOMPRESSED_MAX;
 
 /// The work that a lookup did in one segment.
 #[derive(Clone, Debug)]
@@ -192,4 +191,25 @@ fn first_match(
         }
     }
     Ok(None)
+}
+
+/// Returns the first offset from `start` on whose record in the verified `batch` has at least `timestamp`.
+pub(crate) fn first_since(batch: &Batch<'_>, start: Offset, timestamp: Timestamp) -> Option<Offset> {
+    batch.max_timestamp().filter(|&newest| newest >= timestamp)?;
+    let mut scratch = Vec::new();
+    let mut search = || -> std::result::Result<_, DecodeError> {
+        let mut records = batch.skip_checksum().scan_records(&mut scratch, i32::MAX as usize)?;
+        while let Some(record) = records.next().transpose()? {
+            if record.offset() >= start && record.timestamp() >= Some(timestamp) {
+                return Ok(Some(record.offset()));
+            }
+        }
+        Ok(None)
+    };
+
+    match search() {
+        // A reader that starts at the batch reports the limit, and skips nothing.
+        Err(error) if error.is_limit() => batch.base_offset().max(Some(start)),
+        found => found.ok()?,
+    }
 }

@@ -17,7 +17,7 @@ use kseg_journal::{Event, Follower, Location, Mark};
 
 use super::event::{ReadError, Result};
 use super::journal::{DamagedFrames, Hidden, PendingFile, PlacedCoverage, key, locate};
-use crate::formats::chunk::Chunk;
+use crate::files::chunk::Chunk;
 use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 

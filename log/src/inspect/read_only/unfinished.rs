@@ -33,8 +33,8 @@ use super::file::{BufferedFile, Result};
 use super::remains::find_pattern;
 use super::scanner::Scanner;
 use super::snapshot::DirSnapshot;
-use crate::kafka::dir_shared::policy::Pattern;
-use crate::kafka::partition::open::Checkpoint;
+use crate::files::state::Checkpoint;
+use crate::inspect::read_only::remains::Pattern;
 use crate::kafka::topic_name::parse_dir_name;
 
 /// The order in which the writes of a running writer complete.

@@ -7,11 +7,11 @@ use kseg_io_backends::{Backend, OpenHow};
 use tracing::warn;
 
 use crate::error::Error;
+use crate::files::partition_metadata::read_topic_id;
 use crate::inspect::read_only::reader::segments;
 use crate::inspect::read_only::runs::{BatchRuns, Run};
 use crate::inspect::read_only::{LogReader, ReadError, ReadEvent, ReadWarning};
 use crate::kafka::partition::Log;
-use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::record_reader::{LogSource, RecordBuffer};
 
 /// A source of batches from a [`LogReader`]. It syncs the batches that it reads, so a power loss cannot remove them.

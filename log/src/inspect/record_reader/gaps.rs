@@ -11,13 +11,13 @@ use kseg_segment::{FileKind, parse_file_name};
 
 use super::files::FileSource;
 use crate::error::Result;
+use crate::files::config::topics_file::Topics;
+use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::inspect::gap::{Gap, GapStatus, Marks};
 use crate::inspect::read_only::cache::{ReadCache, settled_stamps};
 use crate::inspect::read_only::journal::locate;
 use crate::inspect::read_only::snapshot::Stamp;
 use crate::kafka::config::LogConfig;
-use crate::kafka::config::topics_file::Topics;
-use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::kafka::record_reader::LogSource;
 use crate::own_files::{TOPIC_CHANGES, TOPICS};
 

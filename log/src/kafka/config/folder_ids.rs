@@ -35,7 +35,7 @@ impl FolderIds {
 
     /// Returns the topics that equal `name` or collide with it.
     pub(super) fn topics_like(&self, name: &str) -> Vec<&str> {
-        super::topics_file::colliding(&self.topics, name)
+        crate::files::config::topics_file::colliding(&self.topics, name)
     }
 
     /// Returns the topic, partition index and id of each folder, in order.

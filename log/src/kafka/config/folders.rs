@@ -8,8 +8,8 @@ use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 
 use super::has_broker_files;
-use super::topics_file::Topics;
 use crate::error::Result;
+use crate::files::config::topics_file::Topics;
 
 const PARTITION_METADATA_SIZE_MAX: u64 = 64 * 1024;
 

@@ -9,12 +9,12 @@ use crate::order;
 /// Configuration values by topic key.
 pub(crate) type Settings = BTreeMap<String, String>;
 
-pub(super) const POLICY: &str = "cleanup.policy";
+pub(crate) const POLICY: &str = "cleanup.policy";
 pub(super) const TIERED: &str = "remote.storage.enable";
 /// The keys that decide which segments retention deletes.
-pub(super) const RETENTION_KEYS: [&str; 2] = ["retention.ms", "retention.bytes"];
+pub(crate) const RETENTION_KEYS: [&str; 2] = ["retention.ms", "retention.bytes"];
 /// The keys that decide which records compaction removes.
-pub(super) const COMPACTION_KEYS: [&str; 2] = ["min.compaction.lag.ms", "delete.retention.ms"];
+pub(crate) const COMPACTION_KEYS: [&str; 2] = ["min.compaction.lag.ms", "delete.retention.ms"];
 
 /// The source of a configuration value. Each variant takes precedence over those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,7 +70,7 @@ pub struct ResolvedConfig {
 }
 
 /// Kafka's default of `retention.ms`.
-pub(super) const KAFKA_RETENTION_MS: i64 = 7 * 24 * 60 * 60 * 1000;
+pub(crate) const KAFKA_RETENTION_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 
 /// The default of every topic key.
 pub(super) static DEFAULTS: std::sync::LazyLock<Settings> = std::sync::LazyLock::new(|| {

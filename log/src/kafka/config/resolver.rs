@@ -8,17 +8,18 @@ use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Kind};
 
 use super::folder_ids::{FolderIds, IdOwners};
-use super::folder_settings::{self, FolderSettings};
 use super::folders::{folder_id, new_topics};
 use super::resolved::{BROKER_DEFAULTS, DEFAULTS, Layer, POLICY, Settings, TIERED, pairs};
-use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig};
-use super::saved_change::SavedChange;
 use super::sources::{BrokerSources, has_broker_files};
 use super::tiering::{Evidence, log_starts};
 use super::{ConfigOrigin, ConfigSources, LogConfig, RECORD_SIZE_MAX, ResolvedConfig};
 use crate::error::{ConfigError, Error, Result};
-use crate::kafka::config::topic_changes::{ChangeLog, REWRITE_MAX};
-use crate::kafka::config::topics_file::{TOPICS, Topic, Topics};
+use crate::files::config::folder_settings;
+use crate::files::config::folder_settings::FolderSettings;
+use crate::files::config::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig};
+use crate::files::config::saved_change::SavedChange;
+use crate::files::config::topic_changes::{ChangeLog, REWRITE_MAX};
+use crate::files::config::topics_file::{TOPICS, Topic, Topics};
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name};
 
 /// The topic configuration of a data directory, merged from the sources listed in [`ConfigOrigin`].

@@ -8,11 +8,11 @@ use kseg_format::NewerFormat;
 use kseg_format::metadata_files::{CleanShutdown, MetaProperties, parse_properties};
 use kseg_io_backends::Backend;
 
-use super::hidden_encodings::{has_own_broker_epoch, seal_in_marker};
 use super::resolved::Settings;
 use super::{BrokerConfig, ClusterMetadata};
 use crate::error::{Error, Result, refuse_newer};
 use crate::file_limits;
+use crate::files::config::hidden_encodings::{has_own_broker_epoch, seal_in_marker};
 use crate::kafka::topic_name::CLUSTER_METADATA_TOPIC;
 
 /// Configuration sources outside a data directory.

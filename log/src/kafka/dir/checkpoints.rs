@@ -14,10 +14,10 @@ use kseg_io_backends::Namespace;
 use super::{DirInner, LogDir};
 use crate::embedded::hooks;
 use crate::error::Result;
+use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::kafka::dir_shared::DirCheckpoints;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::cleaner_checkpoint::with_cleaner_checkpoint;
-use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::order;
 
 pub(crate) type Offsets = BTreeMap<TopicPartition, Offset>;

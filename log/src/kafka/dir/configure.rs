@@ -9,7 +9,8 @@ use tracing::warn;
 use super::{DirInner, LogDir};
 use crate::embedded::hooks;
 use crate::error::Result;
-use crate::kafka::config::{CONFIG_FILE, ConfigResolver, LogConfig, ResolvedConfig, SavedConfig, pairs};
+use crate::files::config::saved::{CONFIG_FILE, SavedConfig};
+use crate::kafka::config::{ConfigResolver, LogConfig, ResolvedConfig, pairs};
 use crate::kafka::partition::Log;
 
 impl LogDir {

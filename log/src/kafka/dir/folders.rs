@@ -13,7 +13,7 @@ use super::remove_in_place::move_partition_folder;
 use super::{DirInner, LOCK, LogDir};
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
-use crate::kafka::partition::offset_checkpoint::{CHECKPOINTS, OffsetCheckpoint};
+use crate::files::offset_checkpoint::{CHECKPOINTS, OffsetCheckpoint};
 use crate::kafka::topic_name::{
     CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name,
 };

@@ -8,8 +8,8 @@ use kseg_io_backends::IoError;
 use super::LogDir;
 use super::move_folder::move_entry;
 use crate::error::Result;
-use crate::kafka::config::topics_file::Topic;
-use crate::kafka::partition::start_file::StartFile;
+use crate::files::config::topics_file::Topic;
+use crate::files::start_file::StartFile;
 
 impl LogDir {
     /// See [`StoreDir::import_topic`](crate::store_api::StoreDir::import_topic).

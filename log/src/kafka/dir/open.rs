@@ -32,7 +32,8 @@ use super::remove_in_place::{finish_removals, markers};
 use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions};
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
-use crate::inspect::opening::{damage_inspector, snapshot as read_snapshot};
+use crate::inspect::read_only::remains::Inspector;
+use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::ConfigResolver;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
@@ -123,14 +124,14 @@ impl LogDir {
         let removals = Removals::new(&options.backend, &options.scheduler, path, &anchor);
         options.backend = removals.relieve(options.backend);
         let names = options.backend.names();
-        let mut snapshot = read_snapshot(&*options.backend, path)?;
+        let mut snapshot = DirSnapshot::read(&*options.backend, path)?;
         let entries = snapshot.entries()?;
         let unfinished_removals = finish_removals(names, path, entries)?;
         if markers(entries).next().is_some() {
-            snapshot = read_snapshot(&*options.backend, path)?;
+            snapshot = DirSnapshot::read(&*options.backend, path)?;
         }
         if hooks::set_aside_left_over(&*options.backend, &snapshot)? {
-            snapshot = read_snapshot(&*options.backend, path)?;
+            snapshot = DirSnapshot::read(&*options.backend, path)?;
         }
         let marker = snapshot.marker().map(<[u8]>::to_vec);
         let clean = marker.is_some() || !has_partitions(snapshot.entries()?);
@@ -151,7 +152,7 @@ impl LogDir {
         )?;
 
         let background_errors = BackgroundErrors::new(options.clock.clone());
-        let inspector = damage_inspector(options.backend.clone(), path);
+        let inspector = Inspector::new(options.backend.clone(), path);
         let settings = DirSettings::new(opening.recovery);
         let (store, shared) =
             store.into_state(&options, path, (anchor, removals), inspector, settings, &background_errors);

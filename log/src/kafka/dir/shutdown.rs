@@ -15,7 +15,7 @@ use tracing::warn;
 use super::{DirInner, LOCK, LogDir};
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
-use crate::kafka::config::hidden_encodings::{claim_broker_epoch, marker_bytes};
+use crate::files::config::hidden_encodings::{claim_broker_epoch, marker_bytes};
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
 use crate::kafka::partition::producer_tracking::discard_unsaved;

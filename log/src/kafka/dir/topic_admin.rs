@@ -12,8 +12,8 @@ use tracing::warn;
 use super::{DirInner, LogDir};
 use crate::embedded::hooks;
 use crate::error::{Error, Result, TopicProblem};
+use crate::files::config::topics_file::{TOPICS, Topic, check_partition_count, problem};
 use crate::kafka::config::LogConfig;
-use crate::kafka::config::topics_file::{TOPICS, Topic, check_partition_count, problem};
 use crate::kafka::dir_shared::DirCheckpoints;
 
 use crate::kafka::topic_name::{DirKind, check_topic_name};

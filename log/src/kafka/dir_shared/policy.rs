@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use kseg_format::Offset;
-use kseg_io_backends::{Backend, IoError};
+use kseg_io_backends::Backend;
 
 use super::mode::Mode;
 use crate::embedded::hooks::SegmentClaim;
@@ -21,12 +21,7 @@ pub(crate) struct RecoveryMode {
     pub(crate) on_gap: OnGap,
     /// Set if recovery passes damage on a full disk, and resolves overlapping segments.
     pub(crate) surveyor: Option<&'static dyn SurveySegments>,
-    /// Set if a log without a data directory searches for intact batches after damage.
-    pub(crate) inspector: Option<NewInspector>,
 }
-
-/// A function that returns the search for the logs in a directory.
-pub(crate) type NewInspector = fn(std::sync::Arc<dyn Backend>, &Path) -> Box<dyn InspectDamage>;
 
 impl RecoveryMode {
     /// The mode for a log that has the only copy of its records.
@@ -36,7 +31,6 @@ impl RecoveryMode {
         sync_before_roll: true,
         on_gap: OnGap::Wait,
         surveyor: None,
-        inspector: None,
     };
 }
 
@@ -50,33 +44,6 @@ pub(crate) enum OnGap {
     Fill,
     /// The batches are saved to a `.cut` file, and their offsets are reused.
     Truncate,
-}
-
-/// The part of a segment from its first invalid batch on.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Remains {
-    /// The offset after the last intact batch.
-    pub(crate) end: Offset,
-    /// Whether the journal's records start after the invalid batch. A batch is journalled only if all earlier ones are
-    /// journalled or durable.
-    pub(crate) precedes_journal: bool,
-    /// The pattern of the invalid bytes, if intact batches that the journal lacks follow them.
-    pub(crate) pattern: Option<Pattern>,
-    /// Whether a replay restores the invalid batch and all later ones.
-    pub(crate) is_journalled: bool,
-    /// The size without preallocated space.
-    pub(crate) len: u64,
-}
-
-/// The causes that can explain invalid bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pattern {
-    /// A sector ends in zeros, as after a lost write.
-    LostSector,
-    /// So does one here, but one changed bit also explains the checksum. A torn batch of 1 MB has that chance in 540.
-    LostSectorOrBit,
-    /// No write is missing.
-    Changed,
 }
 
 /// Invalid bytes in a segment, and the offsets that they had.
@@ -120,19 +87,4 @@ pub(crate) trait SurveySegments: std::fmt::Debug + Sync + std::panic::RefUnwindS
         claims: &[SegmentClaim],
         is_compacted: bool,
     ) -> crate::Result<Vec<Offset>>;
-}
-
-/// A search for intact batches after damage. The data directory provides it, because it also reads the journal.
-pub(crate) trait InspectDamage: Send + Sync {
-    /// Examines `segment` from the invalid batch at `position`, which should start at `offset`.
-    fn inspect(&self, segment: &Path, position: u64, offset: Offset) -> Result<Remains, IoError>;
-
-    /// Returns whether an intact batch follows the seemingly incomplete one at `position`. Does not read the journal.
-    fn hides_batch(&self, segment: &Path, position: u64, offset: Offset) -> Result<bool, IoError>;
-
-    /// Returns the offset from which the journal has all records of `folder`, or 0 if it has none.
-    fn replay_start(&self, folder: &Path) -> Result<Offset, IoError>;
-
-    /// Returns the offset of the latest deletion in `folder`, which may not have been replayed yet.
-    fn deleted_before(&self, folder: &Path) -> crate::Result<Offset>;
 }

@@ -12,8 +12,8 @@ use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS
 use kseg_format::checkpoint::print_offsets;
 
 use crate::error::Result;
+use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::kafka::partition::Inner;
-use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 

@@ -58,8 +58,9 @@ use tracing::info;
 
 use crate::embedded::hooks;
 use crate::error::{Error, Result, refuse_newer};
-use crate::file_limits;
-use crate::kafka::config::folder_settings::FolderSettings;
+use crate::files::config::folder_settings::FolderSettings;
+use crate::files::start_file::StartFile;
+use crate::files::state::Checkpoint;
 use crate::kafka::config::{ConfigResolver, LogConfig, RECORD_SIZE_MAX};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
@@ -75,23 +76,21 @@ use crate::kafka::partition::own_state::OpenCheckpoint;
 use crate::kafka::partition::producer_tracking::{EXPIRATION_CHECK_MS, EXPIRATION_MS, no_producers};
 use crate::kafka::partition::replay_warnings::ReplayWarnings;
 use crate::kafka::partition::segment_list::Segments;
-use crate::kafka::partition::start_file::StartFile;
 use crate::kafka::partition::versioned::Versioned;
 use crate::kafka::partition::waiters::Waiters;
 use crate::kafka::partition::{DirLock, FolderLock, Inner, Log, Writer, batch_size_max};
 use crate::kafka::topic_name::DirKind;
-use crate::own_files;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::clock::{Clock, SystemClock};
 use crate::runtime::removals::Removals;
 use crate::runtime::scheduler::{DiskScheduler, Scheduler, SharedScheduler};
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
+use crate::{file_limits, own_files};
 
-pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE};
 pub(crate) use self::gaps::check_end_of_rolling_log;
 use self::identity::identify;
+pub(crate) use self::replacements::Folder;
 use self::replacements::SegmentFile;
-pub(crate) use self::replacements::{Folder, parse_own_name, parse_padded_name};
 pub use self::report::LoadReport;
 
 /// The lock file of a data directory.
@@ -369,7 +368,7 @@ fn prepare_folder(backend: &dyn Backend, dir: &Path, owner: Owner) -> Result<()>
     if let Some(parent) = parent {
         hooks::check_standalone(backend, parent)?;
     }
-    let marker = dir.join(REPAIR_UNFINISHED);
+    let marker = dir.join(own_files::REPAIR_UNFINISHED);
     if names.stat(&marker)?.is_some() {
         let cause = "a repair was interrupted; run `kseg repair --write` again".to_owned();
         return Err(Error::Metadata { path: marker, cause });
@@ -599,9 +598,6 @@ impl Inner {
         Ok(resumed_at)
     }
 }
-
-/// The file that exists in a partition folder while it is being repaired.
-pub(crate) const REPAIR_UNFINISHED: &str = own_files::REPAIR_UNFINISHED;
 
 fn read_epochs(backend: &dyn Backend, dir: &Path) -> Result<LeaderEpochCache> {
     let path = dir.join(LEADER_EPOCHS);

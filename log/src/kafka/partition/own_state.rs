@@ -15,10 +15,11 @@ use kseg_io_backends::Op;
 use kseg_io_backends::internal::SlotFile;
 
 use crate::error::Result;
+use crate::files::state::Checkpoint;
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::Marks;
-use crate::kafka::partition::open::{Checkpoint, STATE_FILE};
+use crate::own_files::STATE;
 
 /// The longest time for which a power loss can take back the durable end.
 const SYNC_DELAY_MS: u64 = 1000;
@@ -46,7 +47,7 @@ impl OpenCheckpoint {
     fn file(&mut self, log: &Inner) -> Result<&mut SlotFile> {
         let file = match self.file.take() {
             Some(file) => file,
-            None => SlotFile::open(log.backend.clone(), log.dir.join(STATE_FILE))?.0,
+            None => SlotFile::open(log.backend.clone(), log.dir.join(STATE))?.0,
         };
         Ok(self.file.insert(file))
     }

@@ -14,9 +14,9 @@ use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name};
 
 use crate::error::{Error, Result, refuse_newer};
 use crate::file_limits;
+use crate::files::segment_names::parse_padded_name;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::marks::LogPosition;
-use crate::kafka::partition::open::parse_padded_name;
 use crate::kafka::partition::replay_warnings::{ProducerWarningReason, ReplayWarnings};
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log, Writer};

@@ -13,9 +13,6 @@ use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log};
 use crate::sync::yield_now;
 
-/// The maximum decompressed size of a batch. Kafka has the same limit, the maximum length of a Java array.
-pub const DECOMPRESSED_MAX: usize = i32::MAX as usize;
-
 /// The isolation level of a read, which determines the offset where it stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Isolation {

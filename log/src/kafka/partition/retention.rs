@@ -12,8 +12,8 @@ use tracing::info;
 
 use crate::embedded::hooks;
 use crate::error::{Error, PolicyReason, Result};
+use crate::files::offloaded::Offloaded;
 use crate::kafka::partition::background::Deferred;
-use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::retention::policy::{KeepReason, RetentionLimit, SegmentFacts, plan_retention};
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::sync::Ordering;

@@ -1,75 +1,14 @@
-//! The file that stores one log's start offset between checkpoints, which cost time in proportion to all partitions.
-//!
-//! It has two lines. A write changes only the one with the lower offset, in place, so it needs no space and a torn write
-//! leaves the other. `docs/on-disk-format.md` describes the format.
+//! Changing the [file](crate::files::start_file) that stores the log start offset.
 
 use std::path::Path;
 
 use kseg_format::Offset;
-use kseg_io_backends::{Backend, Verdict};
+use kseg_io_backends::Verdict;
 
 use crate::error::Result;
+use crate::files::start_file::{StartFile, Stored, print};
 use crate::kafka::partition::Inner;
-use crate::own_files;
-use crate::sync::Mutex;
-
-pub(crate) const FILE_NAME: &str = own_files::LOG_START;
-const LINE_BYTES: usize = 30;
-
-#[derive(Debug)]
-pub(crate) struct StartFile {
-    /// Held during a write.
-    stored: Mutex<Stored>,
-    /// Whether the file existed and had no invalid line when it was read.
-    pub(crate) was_valid: bool,
-}
-
-#[derive(Debug)]
-struct Stored {
-    lines: [Option<Offset>; 2],
-    /// Whether this process has synced the file and its name.
-    synced: bool,
-}
-
-impl StartFile {
-    pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<StartFile> {
-        let bytes = backend.names().read(&dir.join(FILE_NAME), 4096)?.unwrap_or_default();
-        let lines = [0, LINE_BYTES].map(|at| parse(bytes.get(at..at + LINE_BYTES)?));
-        let was_valid = bytes.len() == 2 * LINE_BYTES
-            && bytes
-                .chunks(LINE_BYTES)
-                .zip(lines)
-                .all(|(line, offset)| offset.is_some() || line.trim_ascii().is_empty());
-        Ok(StartFile { stored: Mutex::new(Stored { lines, synced: false }), was_valid })
-    }
-
-    /// Durably stores `start` for the closed log in `dir`.
-    pub(crate) fn create(backend: &dyn Backend, dir: &Path, start: Offset) -> Result<()> {
-        let lines = [Some(start), None];
-        Ok(backend.names().replace(&dir.join(FILE_NAME), lines.map(print).concat().as_bytes())?)
-    }
-
-    pub(crate) fn offset(&self) -> Option<Offset> {
-        self.stored.lock().offset()
-    }
-}
-
-impl Stored {
-    fn offset(&self) -> Option<Offset> {
-        self.lines[0].max(self.lines[1])
-    }
-}
-
-fn print(offset: Option<Offset>) -> String {
-    let Some(offset) = offset else { return " ".repeat(LINE_BYTES - 1) + "\n" };
-    let digits = format!("{:020}", offset.get());
-    format!("{digits} {:08x}\n", crc32c::crc32c(digits.as_bytes()))
-}
-
-fn parse(line: &[u8]) -> Option<Offset> {
-    let offset = Offset::new(str::from_utf8(line.get(..20)?).ok()?.parse().ok()?);
-    (offset >= Offset::ZERO && print(Some(offset)).as_bytes() == line).then_some(offset)
-}
+use crate::own_files::LOG_START;
 
 impl Inner {
     pub(crate) fn raise_start_file(&self, offset: Offset) -> Result<()> {
@@ -81,7 +20,7 @@ impl Inner {
             return Ok(());
         }
 
-        let path = self.dir.join(FILE_NAME);
+        let path = self.dir.join(LOG_START);
         if let Err(error) = names.write(&path, lines.map(print).concat().as_bytes(), true) {
             // An empty file would look damaged.
             if error.verdict() == Verdict::NoSpace && stored.offset().is_none() {
@@ -101,7 +40,7 @@ impl Inner {
         let mut stored = self.start_file.stored.lock();
         let lines = [stored.offset().max(Some(offset)), None];
 
-        self.recycle(spare, &self.dir.join(FILE_NAME), lines.map(print).concat().as_bytes())?;
+        self.recycle(spare, &self.dir.join(LOG_START), lines.map(print).concat().as_bytes())?;
         *stored = Stored { lines, synced: true };
         Ok(())
     }
@@ -125,22 +64,5 @@ impl Inner {
             self.deleted.forget();
         }
         Ok(())
-    }
-}
-
-#[cfg(all(test, not(loom)))]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_damaged_line_has_no_offset() {
-        let line = print(Some(Offset::new(i64::MAX))).into_bytes();
-        assert_eq!((line.len(), parse(&line)), (LINE_BYTES, Some(Offset::new(i64::MAX))));
-        assert_eq!((print(None).len(), parse(print(None).as_bytes())), (LINE_BYTES, None));
-        for at in 0..line.len() {
-            let mut damaged = line.clone();
-            damaged[at] ^= 1;
-            assert_eq!(parse(&damaged), None, "byte {at}");
-        }
     }
 }

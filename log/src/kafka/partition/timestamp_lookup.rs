@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use kseg_format::{Batch, DecodeError, Offset, Timestamp};
+use kseg_format::{Offset, Timestamp};
 use kseg_segment::{Segment, TimestampedOffset};
 
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
+use crate::inspect::read_only::search::first_since;
 use crate::kafka::partition::marks::Marks;
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::segment_list::Segments;
@@ -205,26 +206,5 @@ impl Inner {
                 return found;
             }
         }
-    }
-}
-
-/// Returns the first offset from `start` on whose record in the verified `batch` has at least `timestamp`.
-pub(crate) fn first_since(batch: &Batch<'_>, start: Offset, timestamp: Timestamp) -> Option<Offset> {
-    batch.max_timestamp().filter(|&newest| newest >= timestamp)?;
-    let mut scratch = Vec::new();
-    let mut search = || -> std::result::Result<_, DecodeError> {
-        let mut records = batch.skip_checksum().scan_records(&mut scratch, i32::MAX as usize)?;
-        while let Some(record) = records.next().transpose()? {
-            if record.offset() >= start && record.timestamp() >= Some(timestamp) {
-                return Ok(Some(record.offset()));
-            }
-        }
-        Ok(None)
-    };
-
-    match search() {
-        // A reader that starts at the batch reports the limit, and skips nothing.
-        Err(error) if error.is_limit() => batch.base_offset().max(Some(start)),
-        found => found.ok()?,
     }
 }

@@ -13,27 +13,9 @@ use kseg_format::Offset;
 use kseg_segment::Segment;
 
 use crate::error::Result;
+use crate::files::unsynced_roll::UnsyncedRoll;
 use crate::kafka::partition::Inner;
-use crate::own_files::UNSYNCED_PREFIX;
 use crate::sync::Mutex;
-
-/// A sealed segment that awaits its sync.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct UnsyncedRoll {
-    pub(crate) base: Offset,
-    pub(crate) size: u64,
-}
-
-impl UnsyncedRoll {
-    pub(crate) fn file_name(self) -> String {
-        format!("{UNSYNCED_PREFIX}{:020}.{}", self.base.get(), self.size)
-    }
-
-    pub(crate) fn parse(name: &str) -> Option<UnsyncedRoll> {
-        let (base, size) = name.strip_prefix(UNSYNCED_PREFIX)?.split_once('.')?;
-        Some(UnsyncedRoll { base: Offset::new(base.parse().ok()?), size: size.parse().ok()? })
-    }
-}
 
 /// The rolls that have a file, each with the number of truncations of its segment. The lock is held while a file changes.
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ use kseg_segment::FileRegion;
 
 use crate::embedded::hooks::Tail;
 use crate::error::{Error, Result};
-use crate::kafka::partition::read::DECOMPRESSED_MAX;
+use crate::file_limits::DECOMPRESSED_MAX;
 
 /// The largest read, unless one batch is larger.
 const READ_MAX: usize = 256 * 1024;

@@ -13,7 +13,7 @@ use kseg_segment::{FileKind, Segment};
 use super::markers::Markers;
 use super::segment::SegmentPlan;
 use crate::error::Result;
-use crate::formats::manifest::Change;
+use crate::files::manifest::Change;
 use crate::inspect::record_reader::gaps;
 use crate::kafka::partition::Log;
 use crate::kafka::record_reader::RecordBuffer;

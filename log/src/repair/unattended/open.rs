@@ -9,7 +9,7 @@ use kseg_io_backends::Backend;
 use super::repair_before_replay;
 use super::segment::SegmentPlan;
 use crate::error::Result;
-use crate::formats::manifest::SegmentClaim;
+use crate::files::manifest::SegmentClaim;
 use crate::kafka::dir::{DirInner, LogDir, LogDirOptions};
 use crate::kafka::dir_shared::policy::{DamagedRange, SegmentEnd, SurveySegments};
 use crate::repair::files::Files;

@@ -9,12 +9,12 @@ use kseg_format::{BatchHeader, LeaderEpoch, Offset, Timestamp};
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use super::{Walk, may_have_torn_offset, span, width};
-use crate::formats::manifest::SegmentClaim;
+use crate::files::manifest::SegmentClaim;
+use crate::files::state::Checkpoint;
+use crate::files::unsynced_roll::UnsyncedRoll;
 use crate::inspect::read_only::file::{BufferedFile, Result, field};
 use crate::inspect::read_only::losses::is_claimed;
 use crate::kafka::leader_epoch::EPOCH_JUMP_MAX;
-use crate::kafka::partition::open::Checkpoint;
-use crate::kafka::partition::unsynced_rolls::UnsyncedRoll;
 
 impl Walk<'_> {
     /// Returns whether the base offset of the batch before the current position is wrong.

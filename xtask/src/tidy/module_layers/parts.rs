@@ -1,4 +1,4 @@
-//! Checks that `kafka` reaches each other part of `log` only through one module.
+//! Checks that `kafka` reaches `embedded` only through its hooks.
 //!
 //! Methods are matched by name, so a name that `kafka` also defines is not checked.
 
@@ -10,14 +10,8 @@ use super::{Reference, is};
 
 const BASE: &str = "kafka";
 
-/// The other parts, each with the module through which the base may use it.
-const INTERFACES: [(&str, [&str; 2]); 5] = [
-    ("embedded", ["embedded", "hooks"]),
-    ("formats", ["embedded", "hooks"]),
-    ("inspect", ["inspect", "opening"]),
-    ("verify", ["inspect", "opening"]),
-    ("repair", ["inspect", "opening"]),
-];
+/// The part that extends the base, and the module through which the base may use it.
+const INTERFACE: [&str; 2] = ["embedded", "hooks"];
 
 /// The field in which the types of the base keep the state of `embedded`. The base must not look into it.
 const OPAQUE_FIELD: &str = "store";
@@ -91,33 +85,29 @@ impl Parts {
     /// Returns the uses that bypass an interface.
     pub(super) fn violations(&self, references: &[Reference]) -> Vec<String> {
         let mut found = Vec::new();
-        for (part, interface) in INTERFACES {
-            let mut report = |file: &str, what: &str| {
-                let interface = interface.join("::");
-                found.push(format!("{file}: `{BASE}` must use `{part}` through `{interface}` (`{what}`)"));
-            };
+        let [part, module] = INTERFACE;
+        let mut report = |file: &str, what: &str| {
+            found.push(format!("{file}: `{BASE}` must use `{part}` through `{part}::{module}` (`{what}`)"));
+        };
 
-            for reference in references.iter().filter(|reference| reference.part.as_deref() == Some(BASE)) {
-                let path = defining_path(reference, references);
-                let is_in_interface = path.iter().take(2).eq(interface);
-                if path.first().is_some_and(|first| first == part) && !is_in_interface {
-                    report(&reference.file, &path.join("::"));
-                }
+        for reference in references.iter().filter(|reference| reference.part.as_deref() == Some(BASE)) {
+            let path = defining_path(reference, references);
+            let is_in_interface = path.iter().take(2).eq(INTERFACE);
+            if path.first().is_some_and(|first| first == part) && !is_in_interface {
+                report(&reference.file, &path.join("::"));
             }
+        }
 
-            for Method { file, owner, name, .. } in self.methods.iter().filter(|method| method.part == part) {
-                if is_imported_from_base(file, owner, references) && !self.base_functions.contains(name) {
-                    for (file, _) in self.calls.iter().filter(|(_, called)| called == name) {
-                        report(file, &format!("{owner}::{name}"));
-                    }
+        for Method { file, owner, name, .. } in self.methods.iter().filter(|method| method.part == part) {
+            if is_imported_from_base(file, owner, references) && !self.base_functions.contains(name) {
+                for (file, _) in self.calls.iter().filter(|(_, called)| called == name) {
+                    report(file, &format!("{owner}::{name}"));
                 }
             }
         }
 
         for (file, field) in self.fields.iter().filter(|(_, field)| field == OPAQUE_FIELD) {
-            found.push(format!(
-                "{file}: `{BASE}` must use `embedded` through `embedded::hooks` (`.{field}.`)"
-            ));
+            report(file, &format!(".{field}."));
         }
         found
     }
@@ -145,20 +135,18 @@ mod tests {
 
     /// Checks a crate in which `code` is the module `kafka::log`.
     fn errors(code: &str) -> Vec<String> {
-        let root = "mod kafka { mod log; } pub use inspect::scan::Reader;
+        let root = "mod kafka { mod log; } pub use embedded::log::Tail;
             mod embedded { mod hooks {} mod log { use crate::kafka::log::Log;
-                impl Log { fn len() {} pub(crate) fn push() {} } impl Tail { pub fn size() {} } } }
-            mod inspect { mod opening {} mod scan {} } mod formats { mod chunk {} }";
+                impl Log { fn len() {} pub(crate) fn push() {} } impl Tail { pub fn size() {} } } }";
         let read = |path: &str| Some(if path == "src/lib.rs" { root } else { code }.to_owned());
-        Vec::from_iter(check_crate("src", "log > opening, scan, chunk", &read))
+        Vec::from_iter(check_crate("src", "log", &read))
     }
 
     #[test]
     fn paths_methods_and_fields_that_bypass_an_interface_are_reported() {
         for (code, rule) in [
             ("use crate::embedded::{hooks, log};", "`embedded` through `embedded::hooks` (`embedded::log`)"),
-            ("use crate::Reader;", "`inspect` through `inspect::opening` (`inspect::scan::Reader`)"),
-            ("use crate::formats::chunk;", "`formats` through `embedded::hooks` (`formats::chunk`)"),
+            ("use crate::Tail;", "`embedded` through `embedded::hooks` (`embedded::log::Tail`)"),
             ("fn f() { log.push(); }", "`embedded` through `embedded::hooks` (`Log::push`)"),
             ("fn f() { logs.map(Log::push); }", "`embedded` through `embedded::hooks` (`Log::push`)"),
             ("fn f() { log.store.tail.size(); }", "`embedded` through `embedded::hooks` (`.store.`)"),
@@ -169,7 +157,7 @@ mod tests {
 
     #[test]
     fn interfaces_and_unrelated_methods_are_allowed() {
-        let code = "use crate::{embedded::hooks, inspect::opening::snapshot};
+        let code = "use crate::embedded::hooks;
             fn f() { hooks::push(log); hooks::tail(log).size(); list.len(); flag.store(true); }";
         assert_eq!(errors(code), [""; 0]);
     }

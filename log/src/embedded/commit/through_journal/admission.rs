@@ -11,10 +11,10 @@ use crate::embedded::commit::{Buffered, Commit, CommitRoute, Delivery, SHARED_BY
 use crate::embedded::journal::SharedJournal;
 use crate::embedded::partition::membership::{Admission, DirJournal, Gate, Recovery, Ticket};
 use crate::error::{Error, Result};
-use crate::formats::chunk::Chunk;
+use crate::files::chunk::Chunk;
+use crate::files::partition_metadata::read_topic_id;
 use crate::inspect::read_only::journal::take_valid_chunk;
 use crate::kafka::partition::Log;
-use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::read::Isolation;
 
 /// The most bytes of earlier records in a chunk. Syncing more in their segment is cheaper than writing them twice.

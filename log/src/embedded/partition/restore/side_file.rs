@@ -8,10 +8,11 @@ use bytes::Bytes;
 use kseg_format::Offset;
 use kseg_io_backends::{Backend, Op, OpenHow, RawFile, write_all};
 
-use super::{PENDING_FILE, PENDING_SIZE_MAX};
 use crate::error::Result;
-use crate::formats::chunk::{Chunk, ChunkKind};
+use crate::file_limits::PENDING_SIZE_MAX;
+use crate::files::chunk::{Chunk, ChunkKind};
 use crate::order;
+use crate::own_files::PENDING;
 
 /// A file that is written sequentially, and gets its name only when it is complete and synced.
 #[derive(Debug)]
@@ -47,7 +48,7 @@ impl SideFile {
 
         // An earlier replay may have written other batches, and then removed only one of the journal's files.
         match names.stat(&self.path)? {
-            Some(_) if self.path.ends_with(PENDING_FILE) => {
+            Some(_) if self.path.ends_with(PENDING) => {
                 let earlier = names.read(&self.path, PENDING_SIZE_MAX)?.unwrap_or_default();
                 let new = names.read(&temporary, PENDING_SIZE_MAX)?.unwrap_or_default();
                 names.remove(&temporary)?;

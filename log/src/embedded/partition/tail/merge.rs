@@ -13,6 +13,7 @@ use kseg_format::{
 
 use super::{Block, Budget, Combine, batches};
 use crate::error::Result;
+use crate::inspect::read_only::recut::options_like;
 use crate::kafka::config::LogConfig;
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::batch_writer::{WriterOptions, indexed_batch_size, options_for_topic};
@@ -186,17 +187,6 @@ impl<'a> Merger<'a> {
         self.end_group()?;
         self.write_run()
     }
-}
-
-/// Returns the options for an uncompressed batch that starts like `batch`.
-pub(super) fn options_like(batch: &Batch<'_>) -> Option<BatchOptions> {
-    Some(BatchOptions {
-        base_offset: batch.base_offset()?,
-        leader_epoch: batch.leader_epoch(),
-        timestamp_type: batch.timestamp_type()?,
-        log_append_time: batch.max_timestamp(),
-        ..BatchOptions::default()
-    })
 }
 
 #[cfg(test)]

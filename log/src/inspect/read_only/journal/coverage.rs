@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use kseg_format::Offset;
 
-use crate::formats::chunk::{Chunk, ChunkKind};
+use crate::files::chunk::{Chunk, ChunkKind};
 
 /// The offsets of a partition's chunks, each with its place in the journal if the caller needs that.
 #[derive(Clone, Debug)]

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use kseg_format::{Offset, Uuid};
 use kseg_journal::Location;
 
-use crate::formats::chunk::{Chunk, ChunkKind};
+use crate::files::chunk::{Chunk, ChunkKind};
 
 /// The changes to one partition that damaged frames hide.
 #[derive(Clone, Copy, Debug, Default)]

@@ -9,8 +9,9 @@ use kseg_format::{Batches, Offset};
 use kseg_io_backends::{Backend, IoError};
 
 use super::{Backlog, Coverage, Missing, Summary, active_segment, key, locate, take_valid_chunk};
-use crate::embedded::partition::restore::{PENDING_FILE, PENDING_SIZE_MAX};
-use crate::formats::chunk::Chunk;
+use crate::file_limits::PENDING_SIZE_MAX;
+use crate::files::chunk::Chunk;
+use crate::own_files::PENDING;
 
 /// The file that holds a partition's journalled records until its log can be opened.
 #[derive(Debug, Default)]
@@ -27,7 +28,7 @@ pub(crate) struct PendingFile {
 
 impl PendingFile {
     pub(crate) fn read(backend: &dyn Backend, folder: &Path) -> Result<Option<PendingFile>, IoError> {
-        PendingFile::read_at(backend, folder.join(PENDING_FILE))
+        PendingFile::read_at(backend, folder.join(PENDING))
     }
 
     /// Reads the file in `folder` if it only continues the log, as after a kill during a truncation.
@@ -94,7 +95,7 @@ impl PendingFile {
         backlog.read_journal(backend, root)?;
 
         let records = backlog.partitions.into_values().next().unwrap_or_default();
-        Ok(PendingFile { path: folder.join(PENDING_FILE), ..records })
+        Ok(PendingFile { path: folder.join(PENDING), ..records })
     }
 
     pub(super) fn add(&mut self, chunk: &Chunk<'_>) {

@@ -16,11 +16,12 @@ use kseg_segment::{FileKind, Suffix, parse_file_name};
 use super::files::Files;
 use super::{Bases, DirSnapshot, DirState, Folder, FolderState};
 use crate::error::{Error, Result};
-use crate::formats::manifest::{Manifest, PartitionClaim, TopicClaim};
-use crate::kafka::config::hidden_encodings::is_altered;
-use crate::kafka::config::topic_changes::ChangeLog;
-use crate::kafka::config::topics_file::{Topic, Topics};
-use crate::kafka::config::{is_broker_dir, seal};
+use crate::files::config::hidden_encodings::is_altered;
+use crate::files::config::seal;
+use crate::files::config::topic_changes::ChangeLog;
+use crate::files::config::topics_file::{Topic, Topics};
+use crate::files::manifest::{Manifest, PartitionClaim, TopicClaim};
+use crate::kafka::config::is_broker_dir;
 use crate::kafka::topic_name::{DirKind, check_topic_name, parse_dir_name};
 use crate::order;
 use crate::own_files::{

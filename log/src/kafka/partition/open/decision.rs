@@ -9,8 +9,9 @@ use std::ops::Range;
 
 use kseg_format::Offset;
 
+use crate::inspect::read_only::remains::{Pattern, Remains};
 use crate::kafka::dir_shared::mode::Mode;
-use crate::kafka::dir_shared::policy::{OnGap, Pattern, RecoveryMode, Remains};
+use crate::kafka::dir_shared::policy::{OnGap, RecoveryMode};
 use crate::kafka::dir_shared::rules::DirRules;
 
 /// The response to damage in a log.

@@ -14,6 +14,7 @@ use super::decision::{
 };
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
+use crate::inspect::read_only::remains::Inspector;
 use crate::kafka::dir_shared::rules::DirRules;
 use crate::kafka::partition::batch_size_max;
 use crate::own_files;
@@ -51,10 +52,12 @@ impl Loading<'_> {
         offset: Offset,
     ) -> Result<Decision> {
         let log = self.log;
-        let inspector = match (&log.shared, self.mode.inspector) {
-            (Some(dir), _) => &dir.inspector,
-            (None, Some(new)) => &new(log.backend.clone(), log.dir.parent().unwrap_or(&log.dir)),
-            (None, None) => return Ok(Decision::Truncate(TruncateReason::Unprotected)),
+        let inspector = match &log.shared {
+            Some(dir) => &dir.inspector,
+            None if self.mode.protect_durable => {
+                &Inspector::new(log.backend.clone(), log.dir.parent().unwrap_or(&log.dir))
+            }
+            None => return Ok(Decision::Truncate(TruncateReason::Unprotected)),
         };
         let path = segment.path();
         let mut facts = self.known_facts(later, checked, position, offset);

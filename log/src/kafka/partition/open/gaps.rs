@@ -27,7 +27,7 @@ use kseg_segment::{FileKind, RollingLog};
 
 use super::{Loading, SegmentFile};
 use crate::error::{Error, Result};
-use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::own_files;
 
 /// Fails if `dir` is the folder of a [`RollingLog`] that has lost records.

@@ -15,7 +15,8 @@ use super::Loading;
 use super::decision::was_durable;
 use crate::error::Result;
 use crate::error::class::ErrorClass;
-use crate::kafka::dir_shared::policy::{Remains, SegmentEnd, space_for_repair};
+use crate::inspect::read_only::remains::Remains;
+use crate::kafka::dir_shared::policy::{SegmentEnd, space_for_repair};
 
 /// The size of a `.cut` file that may come from a store's reserve.
 const CUT_FROM_RESERVE_MAX: u64 = 128 << 10;

@@ -14,19 +14,22 @@
 
 use std::path::{Path, PathBuf};
 
+use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::metadata_files::PartitionMetadata;
-use kseg_format::{BatchHeader, Offset};
-use kseg_io_backends::{Backend, Entry, IoError, Kind, OpenHow, Verdict};
+use kseg_io_backends::{Backend, Entry, Kind};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
-use super::{Checkpoint, LoadReport, STATE_FILE};
+use super::LoadReport;
 use crate::error::Result;
-use crate::kafka::partition::segment_swap::outcome::SwapOutcome;
-use crate::kafka::partition::segment_swap::parse_list_name;
-use crate::kafka::partition::start_file::StartFile;
-use crate::kafka::partition::unsynced_rolls::UnsyncedRoll;
+use crate::files::segment_names::parse_own_name;
+use crate::files::start_file::StartFile;
+use crate::files::state::Checkpoint;
+use crate::files::swap_list::outcome::SwapOutcome;
+use crate::files::swap_list::parse_list_name;
+use crate::files::unsynced_roll::UnsyncedRoll;
 use crate::order;
+use crate::own_files::STATE;
 use crate::own_files::{self, Place};
 
 /// The name of a segment's file, its parsed form, and the file's size.
@@ -143,7 +146,7 @@ impl Folder<'_> {
             StartFile::create(self.backend, self.dir, start)?;
         }
         if let Some(state) = Checkpoint::read(self.backend, self.dir)? {
-            self.backend.names().replace(&self.path(STATE_FILE), &state.changed_to(start))?;
+            self.backend.names().replace(&self.path(STATE), &state.changed_to(start))?;
         }
         Ok(())
     }
@@ -154,40 +157,6 @@ impl Folder<'_> {
         self.report.removed.push(path);
         Ok(())
     }
-}
-
-/// Parses a name whose offset has 20 digits, as in all files that Kafka and kseg create.
-pub(crate) fn parse_padded_name(name: &str) -> Option<FileName> {
-    const DIGITS: usize = 20;
-    if name.find('.') == Some(DIGITS) { parse_file_name(name) } else { None }
-}
-
-/// Parses the name of an entry of the partition folder `dir`, unless the file is another program's.
-///
-/// A number without padding, such as a date, counts only for a `.log` file that starts with a batch. Fails if that file is
-/// unreadable, because it could be a segment.
-pub(crate) fn parse_own_name(
-    backend: &dyn Backend,
-    dir: &Path,
-    entry: &Entry,
-) -> Result<Option<FileName>, IoError> {
-    let Some(name) = entry.name.to_str() else { return Ok(None) };
-    if let Some(parsed) = parse_padded_name(name) {
-        return Ok(Some(parsed));
-    }
-    let Some(parsed) = parse_file_name(name) else { return Ok(None) };
-    if entry.kind != Kind::File || parsed.kind != FileKind::Log || parsed.suffix != Suffix::None {
-        return Ok(None);
-    }
-
-    let file = match backend.open(&dir.join(name), OpenHow::Read) {
-        Err(error) if error.verdict() == Verdict::Absent => return Ok(None),
-        file => file?,
-    };
-    let mut start = [0; BatchHeader::MAX_LEN];
-    let len = file.read_at(&mut start, 0)?;
-    let Ok(header) = BatchHeader::read(&start[..len]) else { return Ok(None) };
-    Ok(header.last_offset().relative_to(parsed.offset).and(Some(parsed)))
 }
 
 /// Returns whether `name` is a known non-segment file: metadata, a checkpoint, its temporary file or a `.cut`

@@ -9,8 +9,8 @@ use kseg_format::Offset;
 use kseg_segment::{Cut, CutReason};
 use tracing::{error, info, warn};
 
+use crate::files::unsynced_roll::UnsyncedRoll;
 use crate::kafka::partition::replay_warnings::ProducerWarning;
-use crate::kafka::partition::unsynced_rolls::UnsyncedRoll;
 
 /// The problems found and repairs made while opening a log.
 #[derive(Debug, Default)]

@@ -13,8 +13,8 @@ use kseg_format::{
 use super::Truncation;
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
+use crate::files::partition_metadata::read_topic_id;
 use crate::kafka::partition::Log;
-use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::read::Isolation;
 use crate::own_files;
 use crate::sync::current;

@@ -4,7 +4,7 @@ use kseg_format::metadata_files::CleanShutdown;
 use kseg_io_backends::{Backend, MemoryBackend};
 
 use super::*;
-use crate::formats::manifest::CopyManifest;
+use crate::files::manifest::CopyManifest;
 use crate::own_files::{MANIFEST, TOPICS};
 
 const ID: &str = "Vb0Tcq3IRd2gqDXp4Fh9zA";

@@ -51,7 +51,6 @@ impl Case {
                     sync_before_roll: flag(1),
                     on_gap,
                     surveyor: None,
-                    inspector: None,
                 },
                 is_embedded: flag(2),
                 log_start: offset(1),

@@ -10,11 +10,13 @@ use std::path::Path;
 use kseg_io_backends::Backend;
 use serde::{Deserialize, Serialize};
 
-use super::LogConfig;
-use super::resolved::{COMPACTION_KEYS, KAFKA_RETENTION_MS, POLICY, RETENTION_KEYS, Settings, pairs};
 use super::topic_changes::{ChangeLog, TOPIC_CHANGES};
 use crate::error::{Error, Result};
 use crate::file_limits;
+use crate::kafka::config::LogConfig;
+use crate::kafka::config::resolved::{
+    COMPACTION_KEYS, KAFKA_RETENTION_MS, POLICY, RETENTION_KEYS, Settings, pairs,
+};
 use crate::own_files;
 
 pub(crate) const CONFIG_FILE: &str = own_files::CONFIG;
@@ -33,43 +35,43 @@ pub(crate) struct SavedConfig {
     /// The directory defaults that [`update_defaults`](Self::update_defaults) has kept.
     pub(crate) defaults: Settings,
     /// Topics created in a broker's directory, with their ids. The cluster has no configuration for them.
-    pub(super) local_topics: BTreeMap<String, String>,
+    pub(crate) local_topics: BTreeMap<String, String>,
     /// Topics of `LogDir::create_partition`, with their ids. They become a broker's if the directory does.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) replicated_topics: BTreeMap<String, String>,
+    pub(crate) replicated_topics: BTreeMap<String, String>,
     /// Changes to a broker's topics.
-    pub(super) broker_topics: BTreeMap<String, Entry>,
+    pub(crate) broker_topics: BTreeMap<String, Entry>,
     /// Configurations of single partitions, by folder name.
-    pub(super) partitions: BTreeMap<String, Entry>,
+    pub(crate) partitions: BTreeMap<String, Entry>,
 }
 
 /// The saved settings of a topic or partition.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Entry {
-    pub(super) config: Settings,
+pub(crate) struct Entry {
+    pub(crate) config: Settings,
     /// For a partition, the keys that follow the topic. See [`Entry::partition_settings`] for the others.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) inherited: BTreeSet<String>,
+    pub(crate) inherited: BTreeSet<String>,
     /// `None` if the topic did not belong to a broker when the entry was saved.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) broker: Option<BrokerState>,
+    pub(crate) broker: Option<BrokerState>,
 }
 
 /// The state of a broker's topic, recorded to detect later changes by the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct BrokerState {
-    pub(super) topic_id: Option<String>,
+pub(crate) struct BrokerState {
+    pub(crate) topic_id: Option<String>,
     /// The topic's settings in the metadata log, if known.
-    pub(super) config: Option<Settings>,
+    pub(crate) config: Option<Settings>,
 }
 
 impl Entry {
     /// Creates the entry for a partition's configuration.
     ///
     /// The retention limits follow the topic unless they are set. In a broker's topic, the other cleanup settings do too.
-    pub(super) fn for_partition(config: &LogConfig, broker: Option<BrokerState>) -> Entry {
+    pub(crate) fn for_partition(config: &LogConfig, broker: Option<BrokerState>) -> Entry {
         let config = config.explicit_settings();
         let mut keys = RETENTION_KEYS.to_vec();
         if let Some(state) = &broker {
@@ -86,7 +88,7 @@ impl Entry {
     }
 
     /// Creates the entry of a partition that has the settings `config`, and otherwise follows its topic.
-    pub(super) fn with_only(config: Settings) -> Entry {
+    pub(crate) fn with_only(config: Settings) -> Entry {
         let others = LogConfig::KEYS.iter().filter(|&&key| !config.contains_key(key));
         let inherited = others.map(|&key| key.to_owned()).collect();
         Entry { config, inherited, broker: None }
@@ -95,7 +97,7 @@ impl Entry {
     /// Returns the settings of a partition. `local_topic` is its topic's configuration, unless that is a broker's.
     ///
     /// A key that is neither set nor inherited has its default, unless the topic's value keeps records longer.
-    pub(super) fn partition_settings(
+    pub(crate) fn partition_settings(
         &self,
         local_topic: Option<&LogConfig>,
         now: Option<&BrokerState>,
@@ -112,7 +114,7 @@ impl Entry {
     }
 
     /// Returns the entry's settings on top of `base`, without those that the cluster has superseded.
-    pub(super) fn settings(&self, mut base: Settings, now: Option<&BrokerState>) -> Settings {
+    pub(crate) fn settings(&self, mut base: Settings, now: Option<&BrokerState>) -> Settings {
         base.extend(self.config.clone());
         base.retain(|key, _| !self.inherited.contains(key));
         let Some(now) = now else { return base };
@@ -203,7 +205,7 @@ impl SavedConfig {
     }
 
     /// Returns the number of entries for topics and partitions.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.local_topics.len()
             + self.replicated_topics.len()
             + self.broker_topics.len()
@@ -211,7 +213,7 @@ impl SavedConfig {
     }
 
     /// Returns the entries of a topic's partitions, by folder name.
-    pub(super) fn partitions_of(&self, topic: &str) -> Vec<(String, Entry)> {
+    pub(crate) fn partitions_of(&self, topic: &str) -> Vec<(String, Entry)> {
         // A colon is the character after the digits.
         let (first, end) = (format!("{topic}-0"), format!("{topic}-:"));
         let near = self.partitions.range::<str, _>((Bound::Included(&*first), Bound::Excluded(&*end)));
@@ -230,7 +232,7 @@ impl SavedConfig {
     ///
     /// Only values that protect records are saved, and a retention time of a week or more. A tighter limit would keep deleting
     /// recent records after the caller stopped passing it.
-    pub(super) fn update_defaults(&mut self, passed: &Settings) {
+    pub(crate) fn update_defaults(&mut self, passed: &Settings) {
         for (key, value) in passed {
             if self.defaults.get(key) == Some(value) {
                 continue;

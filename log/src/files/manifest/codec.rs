@@ -12,7 +12,7 @@ use kseg_format::{Offset, TopicPartition, Uuid, crc32c_append};
 use kseg_journal::Mark;
 
 use super::{Accepted, Change, Manifest, PartitionClaim, SegmentClaim, TopicClaim};
-use crate::kafka::config::topics_file::Topic;
+use crate::files::config::topics_file::Topic;
 use crate::kafka::topic_name::check_topic_name;
 
 /// The version of all files that kseg adds to a data directory.

@@ -27,7 +27,7 @@ pub(crate) use self::cursor::ManifestCursor;
 pub(crate) use self::read::Stored;
 pub use self::read::check_version;
 pub(crate) use self::writer::ManifestWriter;
-use crate::kafka::config::topics_file::{Topic, Topics};
+use crate::files::config::topics_file::{Topic, Topics};
 use crate::runtime::random::random;
 
 /// The number of deleted topics whose ids are kept.

@@ -9,7 +9,7 @@ use kseg_io_backends::{Backend, OpenHow};
 use super::codec::{self, FORMAT_VERSION, HEADER_LEN};
 use super::{Accepted, Manifest};
 use crate::error::{Error, Result};
-use crate::kafka::config::topic_changes::ChangeLog;
+use crate::files::config::topic_changes::ChangeLog;
 use crate::own_files::MANIFEST;
 
 /// The manifest of a data directory, without the claims that another writer may have made false.

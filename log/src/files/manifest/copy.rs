@@ -8,9 +8,9 @@ use kseg_format::{Offset, TopicPartition};
 
 use super::{Manifest, PartitionClaim, TopicClaim, codec};
 use crate::error::Result;
+use crate::files::config::hidden_encodings::marker_bytes;
+use crate::files::config::topics_file::Topics;
 use crate::kafka::config::LogConfig;
-use crate::kafka::config::hidden_encodings::marker_bytes;
-use crate::kafka::config::topics_file::Topics;
 use crate::own_files::{MANIFEST, TOPICS};
 
 /// A builder for the manifest of a copy of a store.

@@ -74,19 +74,19 @@ impl SavedChange {
 
 /// Each of these sets or removes an entry of `saved`, and keeps its earliest value in this change.
 impl SavedChange {
-    pub(super) fn set_local_topic(&mut self, saved: &mut SavedConfig, name: &str, id: Option<String>) {
+    pub(crate) fn set_local_topic(&mut self, saved: &mut SavedConfig, name: &str, id: Option<String>) {
         replace(&mut saved.local_topics, &mut self.local_topics, name, id);
     }
 
-    pub(super) fn set_replicated_topic(&mut self, saved: &mut SavedConfig, name: &str, id: Option<String>) {
+    pub(crate) fn set_replicated_topic(&mut self, saved: &mut SavedConfig, name: &str, id: Option<String>) {
         replace(&mut saved.replicated_topics, &mut self.replicated_topics, name, id);
     }
 
-    pub(super) fn set_broker_topic(&mut self, saved: &mut SavedConfig, name: &str, entry: Option<Entry>) {
+    pub(crate) fn set_broker_topic(&mut self, saved: &mut SavedConfig, name: &str, entry: Option<Entry>) {
         replace(&mut saved.broker_topics, &mut self.broker_topics, name, entry);
     }
 
-    pub(super) fn set_partition(&mut self, saved: &mut SavedConfig, folder: &str, entry: Option<Entry>) {
+    pub(crate) fn set_partition(&mut self, saved: &mut SavedConfig, folder: &str, entry: Option<Entry>) {
         replace(&mut saved.partitions, &mut self.partitions, folder, entry);
     }
 }

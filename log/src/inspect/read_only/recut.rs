@@ -5,8 +5,6 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 use kseg_format::{Batch, BatchOptions, Offset, RecordBatchBuilder};
 
-use super::merge::options_like;
-
 /// The largest batch that is divided, after decompression.
 const RECORDS_BYTES_MAX: usize = 64 << 20;
 
@@ -38,4 +36,15 @@ fn recut(batch: &Batch<'_>, offsets: Range<Offset>, out: &mut BytesMut) -> Optio
         }
     }
     builder.finish(out).ok().map(drop)
+}
+
+/// Returns the options for an uncompressed batch that starts like `batch`.
+pub(crate) fn options_like(batch: &Batch<'_>) -> Option<BatchOptions> {
+    Some(BatchOptions {
+        base_offset: batch.base_offset()?,
+        leader_epoch: batch.leader_epoch(),
+        timestamp_type: batch.timestamp_type()?,
+        log_append_time: batch.max_timestamp(),
+        ..BatchOptions::default()
+    })
 }

@@ -28,18 +28,18 @@ use bytes::Bytes;
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, Verdict, write_all};
 use serde::{Deserialize, Serialize};
 
-use super::LogConfig;
 use super::hidden_encodings::{IDENTITY, SEAL, number_json, parse_number};
 use super::saved::SavedConfig;
 use super::saved_change::SavedChange;
 use super::topics_file::{Entry, Topics};
 use crate::error::{Error, Result};
 use crate::file_limits;
+use crate::kafka::config::LogConfig;
 use crate::own_files;
 
 pub(crate) const TOPIC_CHANGES: &str = own_files::TOPIC_CHANGES;
 /// The number of entries up to which every change rewrites its file.
-pub(super) const REWRITE_MAX: usize = 64;
+pub(crate) const REWRITE_MAX: usize = 64;
 /// The most bytes that a merge adds to its indented files for each byte of a line.
 const MERGED_PER_BYTE: u64 = 4;
 

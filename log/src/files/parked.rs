@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 
-use crate::embedded::partition::restore::PENDING_SIZE_MAX;
 use crate::error::Result;
+use crate::file_limits::PENDING_SIZE_MAX;
 use crate::own_files::{PENDING, PENDING_PREFIX};
 
 /// Returns the path of the file for the partition `index` of the topic `id`.

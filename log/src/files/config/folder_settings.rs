@@ -12,10 +12,10 @@ use std::path::Path;
 use kseg_io_backends::Backend;
 use serde::{Deserialize, Serialize};
 
-use super::LogConfig;
-use super::resolved::{COMPACTION_KEYS, POLICY, RETENTION_KEYS, Settings, pairs};
 use crate::error::{Error, Result};
 use crate::file_limits;
+use crate::kafka::config::LogConfig;
+use crate::kafka::config::resolved::{COMPACTION_KEYS, POLICY, RETENTION_KEYS, Settings, pairs};
 use crate::own_files::SETTINGS;
 
 const VERSION: u32 = 1;
@@ -38,14 +38,14 @@ pub(crate) struct FolderSettings {
 
 impl FolderSettings {
     /// Reads the settings in `folder`, and adds the keys that `config` sets.
-    pub(super) fn load(backend: &dyn Backend, folder: &Path, config: &LogConfig) -> Result<Self> {
+    pub(crate) fn load(backend: &dyn Backend, folder: &Path, config: &LogConfig) -> Result<Self> {
         let saved = read(backend, folder)?;
         let mut current = saved.clone();
         current.extend(config.explicit_settings());
         Ok(FolderSettings { current, saved })
     }
 
-    pub(super) fn current(&self) -> &Settings {
+    pub(crate) fn current(&self) -> &Settings {
         &self.current
     }
 

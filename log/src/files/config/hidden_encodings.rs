@@ -78,12 +78,12 @@ pub(crate) fn claim_broker_epoch(marker: &mut Vec<u8>) {
 }
 
 /// Returns whether a marker has the field of [`claim_broker_epoch`].
-pub(super) fn has_own_broker_epoch(marker: &[u8]) -> bool {
+pub(crate) fn has_own_broker_epoch(marker: &[u8]) -> bool {
     serde_json::from_slice::<serde_json::Value>(marker).is_ok_and(|json| json[OWN_EPOCH_FIELD] == true)
 }
 
 /// Returns the seal in the contents of a clean shutdown marker.
-pub(super) fn seal_in_marker(marker: &[u8]) -> Option<u64> {
+pub(crate) fn seal_in_marker(marker: &[u8]) -> Option<u64> {
     serde_json::from_slice::<serde_json::Value>(marker).ok()?[SEAL_FIELD].as_u64()
 }
 

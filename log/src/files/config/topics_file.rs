@@ -176,7 +176,7 @@ impl Topics {
     }
 
     /// Reads the file and applies the change log. Also returns the state of that log, and its changes to `kseg-config.json`.
-    pub(super) fn read_with_log(
+    pub(crate) fn read_with_log(
         backend: &dyn Backend,
         dir: &Path,
         defaults: &LogConfig,
@@ -287,7 +287,7 @@ impl Topics {
 }
 
 /// Returns the keys that equal `name` if `.` and `_` count as the same character, without visiting the others.
-pub(super) fn colliding<'m, T>(map: &'m BTreeMap<String, T>, name: &str) -> Vec<&'m str> {
+pub(crate) fn colliding<'m, T>(map: &'m BTreeMap<String, T>, name: &str) -> Vec<&'m str> {
     let first_from = |prefix: &str| {
         map.range::<str, _>((Bound::Included(prefix), Bound::Unbounded)).next().map(|(key, _)| key.as_str())
     };

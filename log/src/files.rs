@@ -1,0 +1,16 @@
+//! The formats of the small files in a data directory and a partition folder.
+//!
+//! `kafka` and `embedded` write them, and `inspect` reads them without opening a log.
+
+pub(crate) mod chunk;
+pub(crate) mod config;
+pub(crate) mod manifest;
+pub(crate) mod offloaded;
+pub(crate) mod offset_checkpoint;
+pub(crate) mod parked;
+pub(crate) mod partition_metadata;
+pub(crate) mod segment_names;
+pub(crate) mod start_file;
+pub(crate) mod state;
+pub(crate) mod swap_list;
+pub(crate) mod unsynced_roll;

@@ -1,0 +1,226 @@
+//! `kseg-state`: the offsets of a log that is opened without a data directory.
+//!
+//! Kafka stores these offsets per data directory. A standalone log stores them in a [`SlotFile`] in its own folder, which a broker
+//! ignores. `docs/on-disk-format.md` describes the format.
+//!
+//! Without replicas, the file is also the evidence of what the log holds. Compaction leaves no gaps there, so two offsets name the
+//! segments that must exist: they cover everything from `complete_from` or the log start, up to the recovery point.
+//!
+//! Kafka does not update the file. Its visit voids that claim, and shows in one of these ways:
+//!
+//! | Kafka has | Sign |
+//! |---|---|
+//! | The folder in its data directory | `meta.properties` in the parent |
+//! | Appended or rolled | A closed log has grown |
+//! | Deleted the oldest segments | The first leader epoch starts later |
+//! | Compacted | A segment has a gap between two batches |
+
+use std::ops::Range;
+use std::path::Path;
+
+use kseg_format::Offset;
+use kseg_format::metadata_files::MetaProperties;
+use kseg_io_backends::internal::{SlotFile, Slots};
+use kseg_io_backends::{Backend, OpenHow};
+use kseg_segment::{BatchReader, FileKind, Suffix, file_name};
+
+use crate::error::{Error, Result};
+use crate::files::segment_names::parse_own_name;
+use crate::own_files;
+
+/// The contents of the checkpoint file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Checkpoint {
+    pub(crate) log_start: Offset,
+    /// The durable end. It may lag, but never passes a record that is not durable.
+    pub(crate) recovery_point: Offset,
+    pub(crate) high_watermark: Offset,
+    /// The offset from which each segment reaches the next one. `None` unless the last writer protected its durable records.
+    pub(crate) complete_from: Option<Offset>,
+    /// The base offset and size of the last segment at a clean close. They reveal later writes by other programs.
+    pub(crate) closed_at: Option<(Offset, u64)>,
+}
+
+/// The base offsets and sizes of a folder's files of one kind, in order.
+pub(crate) fn files_of(backend: &dyn Backend, dir: &Path, kind: FileKind) -> Result<Vec<(Offset, u64)>> {
+    let mut files = Vec::new();
+    for entry in &backend.names().list(dir)? {
+        let name = parse_own_name(backend, dir, entry)?;
+        let name = name.filter(|name| (name.kind, name.suffix) == (kind, Suffix::None));
+        files.extend(name.map(|name| (name.offset, entry.len)));
+    }
+
+    crate::order::sort(&mut files);
+    Ok(files)
+}
+
+impl Checkpoint {
+    pub(crate) const EMPTY: Checkpoint = Checkpoint {
+        log_start: Offset::ZERO,
+        recovery_point: Offset::ZERO,
+        high_watermark: Offset::ZERO,
+        complete_from: None,
+        closed_at: None,
+    };
+
+    pub(crate) fn recovery_point(&self) -> Offset {
+        self.recovery_point
+    }
+
+    /// Returns the log end offset, if the log was closed cleanly and has not been opened since.
+    pub(crate) fn closed_end(&self) -> Option<Offset> {
+        self.closed_at.map(|_| self.recovery_point)
+    }
+
+    /// Returns whether the log was closed with a last segment of this `base` offset and `size`.
+    pub(crate) fn is_closed_at(&self, base: Offset, size: u64) -> bool {
+        self.closed_at == Some((base, size))
+    }
+
+    /// Returns the file's contents for a log that another call than its open has changed, and that now ends at `end`.
+    pub(crate) fn changed_to(&self, end: Offset) -> Vec<u8> {
+        let [log_start, recovery_point, high_watermark] =
+            [self.log_start, self.recovery_point, self.high_watermark].map(|offset| offset.min(end));
+        let changed = Checkpoint { log_start, recovery_point, high_watermark, ..Checkpoint::EMPTY };
+        SlotFile::encode(changed.print().as_bytes())
+    }
+
+    pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<Checkpoint>> {
+        let path = dir.join(own_files::STATE);
+        let text = match SlotFile::read(backend.names(), &path)? {
+            Slots::Missing => return Ok(None),
+            Slots::Record(text) => text,
+            // Up to format version 4, the file was the text alone.
+            Slots::Other(bytes) => bytes.split(|&byte| byte == 0).next().unwrap_or_default().to_vec(),
+        };
+
+        let cause = "the file is damaged or from a newer version; run `kseg repair` on its folder";
+        Checkpoint::parse(&text).map(Some).ok_or_else(|| Error::Metadata { path, cause: cause.to_owned() })
+    }
+
+    /// Works like [`read`](Self::read), but drops the claim about the segments if Kafka may have changed them.
+    pub(crate) fn read_current(backend: &dyn Backend, dir: &Path) -> Result<Option<Checkpoint>> {
+        let Some(mut stored) = Checkpoint::read(backend, dir)? else { return Ok(None) };
+        if stored.complete_from.is_some() {
+            let last_segment = files_of(backend, dir, FileKind::Log)?.pop();
+            stored.drop_outdated_claim(backend, dir, last_segment)?;
+        }
+        Ok(Some(stored))
+    }
+
+    pub(crate) fn drop_outdated_claim(
+        &mut self,
+        backend: &dyn Backend,
+        dir: &Path,
+        last_segment: Option<(Offset, u64)>,
+    ) -> Result<()> {
+        let has_grown = match self.closed_at.zip(last_segment) {
+            Some(((base, size), (last, last_size))) if last == base && last_size > size => {
+                has_batch_at(backend, dir, base, size)?
+            }
+            Some((closed, last)) => last > closed,
+            None => false,
+        };
+        if has_grown || backend.names().stat(&dir.with_file_name(MetaProperties::FILE_NAME))?.is_some() {
+            self.complete_from = None;
+        }
+        Ok(())
+    }
+
+    /// Returns the first offset that the segments must have, if that is known.
+    pub(crate) fn claimed_start(&self) -> Option<Offset> {
+        self.complete_from.map(|offset| offset.max(self.log_start))
+    }
+
+    /// Returns whether `gap`, which ends at a segment of the log in `dir`, is a loss. This can read all segments.
+    pub(crate) fn claims(&self, backend: &dyn Backend, dir: &Path, gap: &Range<Offset>) -> Result<bool> {
+        if self.claimed_start().is_none_or(|start| gap.end <= start) {
+            return Ok(false);
+        }
+
+        let segments = files_of(backend, dir, FileKind::Log)?;
+        if segments.first().is_none_or(|&(first, _)| first >= gap.end) {
+            return Ok(true);
+        }
+        for (base, _) in segments {
+            if has_inner_gap(backend, dir, base)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn parse(bytes: &[u8]) -> Option<Checkpoint> {
+        let text = str::from_utf8(bytes).ok()?;
+        let number = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)?.parse::<u64>().ok());
+        let offset = |key| i64::try_from(number(key)?).ok().map(Offset::new);
+        let checkpoint = Checkpoint {
+            log_start: offset("log-start ")?,
+            recovery_point: offset("recovery-point ")?,
+            high_watermark: offset("high-watermark ")?,
+            complete_from: offset("complete-from "),
+            closed_at: offset("closed-segment ").zip(number("closed-size ")),
+        };
+        // This checks the version and the checksum.
+        (checkpoint.print() == text).then_some(checkpoint)
+    }
+
+    pub(crate) fn print(&self) -> String {
+        let Checkpoint { log_start, recovery_point, high_watermark, complete_from, closed_at } = self;
+        let complete = complete_from.map(|offset| format!("complete-from {offset}\n"));
+        let closed = closed_at.map(|(base, size)| format!("closed-segment {base}\nclosed-size {size}\n"));
+        let text = format!(
+            "version 1\nlog-start {log_start}\nrecovery-point {recovery_point}\nhigh-watermark {high_watermark}\n{}{}",
+            complete.unwrap_or_default(),
+            closed.unwrap_or_default()
+        );
+        format!("{text}crc {:08x}\n", crc32c::crc32c(text.as_bytes()))
+    }
+}
+
+/// Returns whether the segment at `base` has a whole batch at `position`.
+fn has_batch_at(backend: &dyn Backend, dir: &Path, base: Offset, position: u64) -> Result<bool> {
+    let file = backend.open(&dir.join(file_name(base, FileKind::Log, Suffix::None)), OpenHow::Read)?;
+    let mut batches = BatchReader::new(&*file, position, file.len()?);
+    Ok(matches!(batches.next(), Ok(Some(_))))
+}
+
+/// Returns whether the intact batches of the segment at `base` skip offsets. A damaged base offset also makes them overlap.
+fn has_inner_gap(backend: &dyn Backend, dir: &Path, base: Offset) -> Result<bool> {
+    let file = backend.open(&dir.join(file_name(base, FileKind::Log, Suffix::None)), OpenHow::Read)?;
+    let mut batches = BatchReader::new(&*file, 0, file.len()?);
+    let mut end = base;
+    let mut has_gap = false;
+
+    while let Ok(Some((_, batch))) = batches.next() {
+        let start = batch.header().base_offset().unwrap_or(end);
+        if start < end {
+            return Ok(false);
+        }
+        has_gap |= start > end;
+        end = batch.header().next_offset();
+    }
+    Ok(has_gap)
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_damaged_byte_is_detected() {
+        let checkpoint = Checkpoint {
+            log_start: Offset::new(5),
+            complete_from: Some(Offset::new(2)),
+            closed_at: Some((Offset::new(3), 70)),
+            ..Checkpoint::EMPTY
+        };
+        let bytes = checkpoint.print().into_bytes();
+        assert_eq!(Checkpoint::parse(&bytes), Some(checkpoint));
+        for at in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 1;
+            assert_eq!((Checkpoint::parse(&damaged), Checkpoint::parse(&bytes[..at])), (None, None), "{at}");
+        }
+    }
+}
