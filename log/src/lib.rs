@@ -62,7 +62,6 @@ mod inspect;
 pub mod internal;
 #[cfg(any(loom, doc))]
 pub mod model;
-mod order;
 mod own_files;
 pub mod repair;
 pub mod runtime;

@@ -50,7 +50,6 @@ use crate::kafka::partition::retention::RetentionReport;
 pub use crate::kafka::record_reader::{LogSource, RecordBuffer, StartedFill, split_reader, try_record_async};
 pub use crate::kafka::topic_name::standalone_partition;
 use crate::kafka::topic_name::{dir_name, parse_dir_name};
-pub use crate::order::collect_map;
 use crate::runtime::removals::Owner;
 
 /// Appends the batches of `commits` to their segments and makes them visible. They must not be part of a transaction.

@@ -50,7 +50,7 @@ pub(crate) fn files_of(backend: &dyn Backend, dir: &Path, kind: FileKind) -> Res
         files.extend(name.map(|name| (name.offset, entry.len)));
     }
 
-    crate::order::sort(&mut files);
+    files.sort();
     Ok(files)
 }
 

@@ -27,7 +27,6 @@ pub use value::{CleanupPolicy, CompressionType, ThrottledReplicas};
 use value::Value;
 
 use crate::error::ConfigError;
-use crate::order;
 
 /// The topic-level configuration of a log.
 ///
@@ -419,7 +418,7 @@ fn nearest(key: &str, keys: &[&str]) -> String {
         }
     }
     // Ties keep the table order.
-    order::sort_by_key(&mut near, |(distance, _)| *distance);
+    near.sort_by_key(|(distance, _)| *distance);
     let shown = if near.first().is_some_and(|(distance, _)| *distance == 0) { 1 } else { SHOWN };
     let near: Vec<&str> = near.into_iter().take(shown).map(|(_, known)| known).collect();
     if near.is_empty() {

@@ -24,7 +24,6 @@ use crate::kafka::dir::{
 };
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::Log;
-use crate::order;
 use crate::sync::{Mutex, for_each};
 
 /// The data directories of one node.
@@ -191,7 +190,7 @@ impl LogManager {
                 known.partitions = known.partitions.max(topic.partitions);
             }
         }
-        let all = order::collect_map(all.into_iter().map(|(name, (topic, _))| (name, topic)));
+        let all = all.into_iter().map(|(name, (topic, _))| (name, topic)).collect::<BTreeMap<_, _>>();
         self.live().for_each(|dir| dir.inner.adopt_topics(&all));
     }
 
@@ -430,7 +429,7 @@ impl LogManager {
             *candidates = self.candidates()?;
         }
         // The sort is stable, so ties keep their order.
-        order::sort_by_key(candidates, |(partitions, _)| *partitions);
+        candidates.sort_by_key(|(partitions, _)| *partitions);
         let mut last = None;
         for (partitions, dir) in candidates {
             match dir.get_or_create(partition, None) {
@@ -494,7 +493,7 @@ impl LogManager {
         for dir in self.live() {
             all.extend(dir.partitions()?);
         }
-        order::sort(&mut all);
+        all.sort();
         // An interrupted move can leave a partition in two directories.
         all.dedup();
         Ok(all)
@@ -540,7 +539,7 @@ impl LogManager {
             return Err(offline);
         }
         let topic = self.topic(name)?.ok_or_else(|| problem(name, TopicProblem::Unknown))?;
-        let one = order::collect_map([(name.to_owned(), topic.clone())]);
+        let one = BTreeMap::from([(name.to_owned(), topic.clone())]);
         for dir in self.live() {
             // Validate before changing anything.
             let (set, unset) = (set.iter().copied(), unset.iter().copied());
@@ -618,7 +617,7 @@ impl LogManager {
             reports.lock().push((n, dir.path().to_path_buf(), report));
         });
         let mut reports = std::mem::take(&mut *reports.lock());
-        order::sort_by_key(&mut reports, |&(n, ..)| n);
+        reports.sort_by_key(|&(n, ..)| n);
         reports.into_iter().map(|(_, path, report)| (path, report)).collect()
     }
 }

@@ -25,7 +25,6 @@ use crate::files::state::Checkpoint;
 use crate::files::unsynced_roll::UnsyncedRoll;
 use crate::inspect::read_only::journal::PendingFile;
 use crate::kafka::partition::needs::Needs;
-use crate::order;
 use crate::own_files::{NEEDS, REPAIR_UNFINISHED, ROLLING_CHECKPOINT, STATE};
 use crate::verify::walk::leader_epochs;
 use crate::verify::{Finding, Problem, Report, Severity};
@@ -487,7 +486,7 @@ impl Partition<'_> {
         bases.extend(
             self.missing_segments().into_iter().filter(|&base| Some(base) > first || is_journalled(base)),
         );
-        order::sort(&mut bases);
+        bases.sort();
         if bases.is_empty() && reached.iter().any(|&offset| offset > Offset::ZERO) {
             bases.push(epochs.first().map_or(Offset::ZERO, |entry| entry.start_offset));
         }

@@ -32,7 +32,6 @@ use crate::inspect::read_only::journal::PendingFile;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::{aborted_entry, marker_of, observe};
 use crate::kafka::producer::{ProducerEntry, ProducerState};
-use crate::order;
 use crate::own_files::POSITIONS_TOPIC;
 
 /// A marker that replaces a lost one.
@@ -429,9 +428,7 @@ impl<'a> Replay<'a> {
             return Ok(markers);
         }
         // If offsets are scarce, use them for the transactions that no later marker ends.
-        order::sort_by_key(&mut unknown, |&(_, marker)| {
-            (marker.is_some(), marker == Some(ControlType::Abort))
-        });
+        unknown.sort_by_key(|&(_, marker)| (marker.is_some(), marker == Some(ControlType::Abort)));
         for (id, next_marker) in unknown {
             match (offsets.find(|offset| !markers.contains_key(offset)), next_marker) {
                 (Some(offset), _) => drop(markers.insert(offset, Marker::abort(id, false))),

@@ -23,7 +23,6 @@ use crate::kafka::config::{ConfigOrigin, ConfigResolver, ConfigSources, Resolved
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::observe;
 use crate::kafka::topic_name::CLUSTER_METADATA_TOPIC;
-use crate::order;
 use crate::verify::walk::leader_epochs;
 
 /// Options for deleting the oldest segments of a data directory or a partition folder.
@@ -163,7 +162,7 @@ impl Trim {
             }
         }
         // Free the space before anything is written.
-        order::sort_by_key(&mut draft.actions, |action| !matches!(action, Action::Delete(_)));
+        draft.actions.sort_by_key(|action| !matches!(action, Action::Delete(_)));
         if !updates.is_empty() {
             let update = Action::UpdateManifest(scope.root.clone(), updates);
             draft.actions.insert(0, update.clone());

@@ -55,7 +55,6 @@ use crate::inspect::read_only::newest;
 use crate::inspect::read_only::offloaded::deleted_before;
 use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::dir_shared::policy::space_for_repair;
-use crate::order;
 
 /// The size limit for all `.cut` files of a store that repairs itself.
 const SAVED_MAX: u64 = 64 << 20;
@@ -269,7 +268,7 @@ pub fn limit_saved_files(backend: &dyn Backend, root: &Path) -> Result<Vec<PathB
     let total: u64 = saved.iter().map(|(stat, _)| stat.len).sum();
     let space = names.available_space(root).unwrap_or(u64::MAX).saturating_add(total);
     let mut room = SAVED_MAX.min(space / 8);
-    order::sort_by_key(&mut saved, |(stat, _)| std::cmp::Reverse(stat.modified));
+    saved.sort_by_key(|(stat, _)| std::cmp::Reverse(stat.modified));
 
     let mut removed = Vec::new();
     for (stat, path) in saved {

@@ -35,7 +35,6 @@ use crate::inspect::rolling::is_rolling_log;
 use crate::kafka::config::has_broker_files;
 use crate::kafka::partition::needs::Needs;
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
-use crate::order;
 use crate::own_files::{REPAIR_UNFINISHED, ROLLING_CHECKPOINT, SETTINGS, STATE};
 use crate::sync::Mutex;
 
@@ -141,7 +140,7 @@ impl<'a> Partition<'a> {
         {
             partition.orphans.extend(bases.map(Offset::get));
         }
-        order::sort(&mut partition.segments);
+        partition.segments.sort();
         for base in partition.segments.iter().map(|(base, _)| base).chain(&partition.renamed) {
             partition.orphans.remove(base);
         }

@@ -8,7 +8,6 @@ use kseg_format::Offset;
 use kseg_io_backends::IoError;
 
 use super::problem::Problem;
-use crate::order;
 
 /// The number of findings that are kept in total.
 pub(super) const FINDINGS_MAX: usize = 20_000;
@@ -189,7 +188,7 @@ impl Report {
     }
 
     pub(super) fn sorted(mut self) -> Self {
-        order::sort_by(&mut self.findings, |a, b| a.key().cmp(&b.key()));
+        self.findings.sort_by(|a, b| a.key().cmp(&b.key()));
         self
     }
 }

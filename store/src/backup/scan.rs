@@ -24,7 +24,6 @@ use kseg_log::internal::inspect;
 use kseg_log::internal::inspect::{
     Backlog, DirSnapshot, Folder, FolderStamps, FolderState, JournalView, SegmentFile,
 };
-use kseg_log::internal::store::collect_map;
 use kseg_log::read::ReadError;
 
 use self::moment::Durable;
@@ -240,7 +239,7 @@ impl Directory {
             let id = listed.topics[&partition.topic].id;
             (partition, (id, point))
         };
-        Ok(collect_map(points.into_iter().map(with_id)))
+        Ok(points.into_iter().map(with_id).collect())
     }
 
     /// Returns the durable ends that only the manifest has. Damage before them is not a torn write.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kseg_format::Uuid;
 use kseg_log::Isolation;
-use kseg_log::internal::store::{ClosedLog, StoreDir, StoreLog, collect_map};
+use kseg_log::internal::store::{ClosedLog, StoreDir, StoreLog};
 
 use crate::Store;
 use crate::convert::from_offsets;
@@ -257,5 +257,5 @@ fn lag(
     let lag = positions.range(prefix.clone()..).map_while(|(key, &position)| {
         Some((key.strip_prefix(&prefix)?.to_owned(), offsets.end.saturating_sub(position.max(offsets.start))))
     });
-    collect_map(lag)
+    lag.collect()
 }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_log::LogConfig;
-use kseg_log::internal::store::collect_map;
 
 use crate::handles::store::Shared;
 use crate::sync::{block_on, note_drops};
@@ -96,7 +95,7 @@ impl Topic {
         let inherited = effective.filter(|pair| pair.0 == "retention.ms" || !defaults.contains(pair));
         let mut own = self.state.settings.lock().clone();
         own.remove(LogConfig::STORE_MAX_BYTES);
-        collect_map(inherited.map(|(key, value)| (key.to_owned(), value)).chain(own))
+        inherited.map(|(key, value)| (key.to_owned(), value)).chain(own).collect()
     }
 
     fn queue(&self, index: u32) -> Result<&Arc<Queue>> {

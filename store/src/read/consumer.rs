@@ -26,7 +26,6 @@ use super::tail::TopicStream;
 use crate::sync::{block_on, poll_with_timeout};
 use crate::topics::positions::Lease;
 use crate::{Error, Partition, Result, StoredRecord, Topic};
-use kseg_log::internal::store::collect_map;
 
 /// The memory at which a batch is complete. A transaction then has room for outputs of about the same size.
 const BATCH_BYTES: usize = 1 << 20;
@@ -198,7 +197,7 @@ impl Consumer {
 
     /// Returns the offset at which each partition continues.
     pub fn next_offsets(&self) -> BTreeMap<u32, u64> {
-        collect_map(self.members.iter().map(|(&index, member)| (index, member.done)))
+        self.members.iter().map(|(&index, member)| (index, member.done)).collect()
     }
 
     /// Continues a partition at `offset`, which the next commit saves. First waits for a commit whose future was dropped.

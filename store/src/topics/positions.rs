@@ -31,7 +31,6 @@ use crate::write::save::{Save, Saved, Saves, Table};
 use crate::{Ack, Error, Result, TopicConfig};
 
 use kseg_log::Offset;
-use kseg_log::internal::store::collect_map;
 
 /// The internal topic. The first save creates it.
 pub const TOPIC: &str = kseg_log::internal::own_files::POSITIONS_TOPIC;
@@ -110,7 +109,7 @@ impl Positions {
     pub(crate) fn with_prefix(&self, prefix: &str) -> Result<Table> {
         let select = |table: &Table| -> Table {
             let from = table.range(prefix.to_owned()..);
-            collect_map(from.map_while(|(key, &offset)| Some((key.strip_prefix(prefix)?.to_owned(), offset))))
+            from.map_while(|(key, &offset)| Some((key.strip_prefix(prefix)?.to_owned(), offset))).collect()
         };
 
         // A drain moves positions in the other direction.
@@ -230,7 +229,7 @@ impl Positions {
         let saved = self.saved.lock();
         let current = |save: &Save| saved.as_ref().ok()?.get(save.key()).copied();
         let selected = saves.iter().filter(|save| undoes_queued || !save.advances(current(save)));
-        collect_map(selected.map(|save| (save.key().to_owned(), save.offset().unwrap_or(0))))
+        selected.map(|save| (save.key().to_owned(), save.offset().unwrap_or(0))).collect()
     }
 
     /// Durably removes a position in `topic`, and the consumer's count with its last one. Returns whether it existed.

@@ -32,7 +32,6 @@ use crate::files::offloaded::Offloaded;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::partition::Log;
-use crate::order;
 use crate::own_files::{DAMAGED_PREFIX, LOG_START};
 use crate::sync::{Mutex, Ordering, for_each};
 
@@ -149,7 +148,7 @@ impl DirInner {
     /// Returns the checksum of the names and sizes in a partition's folder, unless opening it takes more than its files.
     fn listing(&self, partition: &TopicPartition) -> Option<u32> {
         let mut files = self.options.backend.names().list(&self.folder(partition)).ok()?;
-        order::sort_by(&mut files, |a, b| a.name.cmp(&b.name));
+        files.sort_by(|a, b| a.name.cmp(&b.name));
         let mut bytes = Vec::new();
         for file in &files {
             if file.name == Offloaded::FILE_NAME

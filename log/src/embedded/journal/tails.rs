@@ -10,7 +10,6 @@ use kseg_io_backends::internal::as_deferred;
 use super::{SharedJournal, for_each_log};
 use crate::embedded::partition::tail::{BLOCK_BYTES, Budget, Combine};
 use crate::kafka::partition::Inner;
-use crate::order;
 use crate::sync::{AtomicUsize, Instant, Mutex, Ordering};
 
 /// The size from which a tail is written.
@@ -171,7 +170,7 @@ impl Tails {
     /// Writes the largest tails that no other thread writes, until `has_room` returns `true`.
     fn write_largest(&self, has_room: impl Fn() -> bool) {
         let mut sized = Vec::from_iter(self.select(0).into_iter().map(|log| (log.store.tail.size(), log)));
-        order::sort_by(&mut sized, |a, b| b.0.cmp(&a.0));
+        sized.sort_by(|a, b| b.0.cmp(&a.0));
 
         for (_, log) in sized {
             if has_room() {

@@ -25,7 +25,6 @@ use crate::error::{Error, Result, TopicProblem};
 use crate::file_limits;
 use crate::kafka::config::LogConfig;
 use crate::kafka::topic_name::{check_topic_name, topic_names_collide};
-use crate::order;
 use crate::own_files;
 use crate::runtime::random::unique;
 
@@ -252,7 +251,8 @@ impl Topics {
 
     /// Returns the contents of the file in `dir`, unless they exceed its limit.
     pub(crate) fn to_bytes(&self, dir: &Path) -> Result<Vec<u8>> {
-        let topics = order::collect_map(self.0.iter().map(|(name, topic)| (name.clone(), Entry::of(topic))));
+        let topics =
+            self.0.iter().map(|(name, topic)| (name.clone(), Entry::of(topic))).collect::<BTreeMap<_, _>>();
         let path = dir.join(TOPICS);
         let mut text = serde_json::to_vec_pretty(&File { version: VERSION, topics })
             .map_err(|e| Error::Topics { path: path.clone(), what: e.to_string() })?;

@@ -2,6 +2,7 @@
 //!
 //! Opening, readers, the verifier, repair, backups and uploads all find losses here.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -29,7 +30,6 @@ use crate::files::manifest::{Manifest, PartitionClaim, SegmentClaim, TopicClaim}
 use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::files::parked;
 use crate::files::partition_metadata::read_topic_id;
-use crate::order;
 use crate::own_files::{MANIFEST, TOPICS};
 
 /// The advice after every loss.
@@ -292,7 +292,7 @@ fn end_of_deletions(backend: &dyn Backend, folder: &Path, layout: &Layout) -> Re
 fn infer_segments(layout: &Layout, claim: &PartitionClaim) -> Vec<SegmentClaim> {
     let mut bases: Vec<_> = layout.segments.iter().map(|segment| segment.base).collect();
     bases.extend(&layout.orphans);
-    order::sort(&mut bases);
+    bases.sort();
     if bases.is_empty() {
         bases.push(claim.offsets.start);
     }
@@ -545,7 +545,7 @@ impl DirSnapshot {
                 break;
             }
             let stamp = |loss: &Loss| Ok((loss.path.clone(), Stamp::of(backend, &loss.path)?));
-            let stamps = order::collect_map(suspected.iter().map(stamp).collect::<Result<Vec<_>>>()?);
+            let stamps = suspected.iter().map(stamp).collect::<Result<BTreeMap<_, _>>>()?;
             let before = self.refreshed(backend)?;
             suspected = find(&before)?;
             let after = before.refreshed(backend)?;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::{CleanupPolicy, LogConfig, RECORD_SIZE_MAX, extra_keys};
-use crate::order;
 
 /// Configuration values by topic key.
 pub(crate) type Settings = BTreeMap<String, String>;
@@ -269,7 +268,7 @@ impl ResolvedConfig {
 impl LogConfig {
     /// Returns every key that has a value.
     pub(crate) fn settings(&self) -> Settings {
-        order::collect_map(self.to_pairs().into_iter().map(|(key, value)| (key.to_owned(), value)))
+        self.to_pairs().into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
     }
 
     /// Returns the keys that the caller has set, except `remote.storage.enable`, which only a broker can set.

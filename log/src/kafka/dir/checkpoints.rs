@@ -18,7 +18,6 @@ use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::kafka::dir_shared::DirCheckpoints;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::cleaner_checkpoint::with_cleaner_checkpoint;
-use crate::order;
 
 pub(crate) type Offsets = BTreeMap<TopicPartition, Offset>;
 
@@ -42,7 +41,7 @@ impl CheckpointedOffsets {
     /// Returns the partitions whose offsets in the file `name` would be wrong for a new partition of the same name.
     fn advanced(&self, name: &str) -> Offsets {
         let advanced = self.of(name).iter().filter(|(_, offset)| **offset > Offset::ZERO);
-        order::collect_map(advanced.map(|(partition, offset)| (partition.clone(), *offset)))
+        advanced.map(|(partition, offset)| (partition.clone(), *offset)).collect()
     }
 
     /// Keeps only the partitions that `keep` accepts.

@@ -17,7 +17,6 @@ use crate::files::offset_checkpoint::{CHECKPOINTS, OffsetCheckpoint};
 use crate::kafka::topic_name::{
     CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name,
 };
-use crate::order;
 use crate::own_files::{self, Place};
 use crate::sync::Ordering;
 
@@ -87,7 +86,7 @@ impl DirInner {
         let folders = self.folders()?.into_iter();
         let mut found: Vec<_> =
             folders.filter(|(.., kind)| *kind == DirKind::Current).map(|(_, p, _)| p).collect();
-        order::sort(&mut found);
+        found.sort();
         Ok(found)
     }
 

@@ -14,7 +14,6 @@ use tracing::{error, info};
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::Log;
-use crate::order;
 use crate::sync::{AtomicUsize, Mutex, Ordering, for_each};
 
 /// Options for [`LogDir::load_all`].
@@ -70,8 +69,8 @@ pub struct LoadSummary {
 impl LoadSummary {
     /// Sorts by partition, so that the result does not depend on thread timing.
     pub(crate) fn sort(&mut self) {
-        order::sort(&mut self.stray);
-        order::sort_by(&mut self.failed, |a, b| a.0.cmp(&b.0));
+        self.stray.sort();
+        self.failed.sort_by(|a, b| a.0.cmp(&b.0));
     }
 }
 

@@ -19,7 +19,6 @@ use crate::files::config::hidden_encodings::{claim_broker_epoch, marker_bytes};
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
 use crate::kafka::partition::producer_tracking::discard_unsaved;
-use crate::order;
 use crate::sync::{Mutex, for_each};
 
 /// The outcome of [`LogDir::shutdown`].
@@ -176,7 +175,7 @@ impl DirInner {
         let all: Vec<_> = logs.iter().chain(&futures).collect();
         let Closed { failed, unwritten, points, .. } = self.close_logs(&all);
         report.failed = failed;
-        order::sort_by(&mut report.failed, |a, b| a.0.cmp(&b.0));
+        report.failed.sort_by(|a, b| a.0.cmp(&b.0));
         if !report.failed.is_empty() {
             for (partition, error) in &report.failed {
                 warn!(dir = %self.path.display(), %partition, %error, "failed to close log; skipping the clean shutdown marker");
@@ -185,7 +184,7 @@ impl DirInner {
         }
         // The segments are clean even if the journal must stay, so the next open needs no space for a recovery.
         report.failed = unwritten;
-        order::sort_by(&mut report.failed, |a, b| a.0.cmp(&b.0));
+        report.failed.sort_by(|a, b| a.0.cmp(&b.0));
         if let Some((_, error)) = report.failed.first() {
             warn!(dir = %self.path.display(), %error, "some records stay in the journal until the next open");
         }

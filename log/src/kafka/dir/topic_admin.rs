@@ -17,7 +17,6 @@ use crate::kafka::config::LogConfig;
 use crate::kafka::dir_shared::DirCheckpoints;
 
 use crate::kafka::topic_name::{DirKind, check_topic_name};
-use crate::order;
 
 /// The topics found by [`LogDir::survey`], with any errors from reading their ids.
 #[derive(Debug, Default)]
@@ -57,9 +56,7 @@ impl LogDir {
         let _call = self.inner.enter()?;
         let entries: BTreeMap<_, _> = {
             let config = self.inner.config.lock();
-            order::collect_map(
-                config.topics.0.keys().filter_map(|name| Some((name.clone(), config.entry(name)?))),
-            )
+            config.topics.0.keys().filter_map(|name| Some((name.clone(), config.entry(name)?))).collect()
         };
         let mut found = self.inner.topics_of_folders(partitions, |topic| !entries.contains_key(topic));
         found.topics.extend(entries);

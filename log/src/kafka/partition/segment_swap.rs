@@ -24,7 +24,7 @@
 //!
 //! Source: Kafka `LocalLog.replaceSegments`, `LogLoader`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -40,7 +40,6 @@ use crate::files::swap_list::{SwapList, list_name, parse_list_name};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log, Writer};
-use crate::order;
 use crate::sync::Ordering;
 
 /// A reference to a sealed (no longer active) segment. `Log::replace_segments` rejects it if the segment
@@ -353,7 +352,7 @@ impl Inner {
 
         let list = SwapList {
             old: going.iter().map(|s| s.base_offset()).collect(),
-            new: order::collect_map(new.iter().map(|n| (n.base, n.kinds.clone()))),
+            new: new.iter().map(|n| (n.base, n.kinds.clone())).collect(),
             start: None,
         };
         self.commit_swap(first.base, &list)
@@ -371,7 +370,7 @@ impl Inner {
 
         let list = SwapList {
             old: old.iter().map(|segment| segment.base_offset()).collect(),
-            new: order::collect_map([(offset, vec![FileKind::Log])]),
+            new: BTreeMap::from([(offset, vec![FileKind::Log])]),
             start: Some(offset).filter(|_| offset < self.marks().log_start),
         };
         self.commit_swap(offset, &list)

@@ -17,7 +17,6 @@ use crate::files::manifest::Change;
 use crate::inspect::record_reader::gaps;
 use crate::kafka::partition::Log;
 use crate::kafka::record_reader::RecordBuffer;
-use crate::order;
 use crate::repair::action::Edit;
 use crate::repair::files::Files;
 use crate::sync::Mutex;
@@ -130,7 +129,7 @@ impl KnownDamage {
         };
 
         let mut found: Vec<_> = all.filter(is_visible).cloned().collect();
-        order::sort_by_key(&mut found, |damage| damage.offsets.start);
+        found.sort_by_key(|damage| damage.offsets.start);
         found
     }
 

@@ -8,7 +8,6 @@ use std::task::{Context, Poll, ready};
 use super::Consumer;
 use crate::sync::block_on;
 use crate::{Ack, Result, Transaction};
-use kseg_log::internal::store::collect_map;
 
 /// A transaction whose result the consumer has not seen.
 pub(super) struct RunningCommit {
@@ -111,7 +110,7 @@ impl Consumer {
     /// Returns the positions that must be saved once the first `records` of the buffer are done.
     pub(super) fn unsaved(&self, records: usize) -> BTreeMap<u32, u64> {
         let changed = self.members.iter().filter(|(_, member)| member.saved != Some(member.done));
-        let mut positions = collect_map(changed.map(|(&index, member)| (index, member.done)));
+        let mut positions = changed.map(|(&index, member)| (index, member.done)).collect::<BTreeMap<_, _>>();
         positions.extend(self.buffer.range(..records).map(|(index, record)| (*index, record.offset() + 1)));
         if let Some(stream) = self.stream.as_ref().filter(|_| records == self.buffer.len()) {
             for (&index, &offset) in &stream.passed_gaps {

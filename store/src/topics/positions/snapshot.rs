@@ -14,7 +14,7 @@ use std::path::Path;
 
 use kseg_log::Isolation;
 use kseg_log::internal::own_files::POSITIONS_SNAPSHOT;
-use kseg_log::internal::store::{StoreLog, collect_map};
+use kseg_log::internal::store::StoreLog;
 
 use super::encoding::{FILE_LIMIT, parse, print};
 use crate::write::queue::Queue;
@@ -153,7 +153,7 @@ pub(super) fn print_update(end: u64, changed: &BTreeSet<String>, table: &Table, 
         Some(&position) => (format!("{SAVED}{key}"), position),
         None => (format!("{DELETED}{key}"), 0),
     };
-    print(end, &collect_map(changed.iter().map(entry)))
+    print(end, &changed.iter().map(entry).collect())
 }
 
 pub(super) fn print_doubts(doubts: &Table) -> String {

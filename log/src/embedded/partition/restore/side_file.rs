@@ -11,7 +11,6 @@ use kseg_io_backends::{Backend, Op, OpenHow, RawFile, write_all};
 use crate::error::Result;
 use crate::file_limits::PENDING_SIZE_MAX;
 use crate::files::chunk::{Chunk, ChunkKind};
-use crate::order;
 use crate::own_files::PENDING;
 
 /// A file that is written sequentially, and gets its name only when it is complete and synced.
@@ -70,9 +69,7 @@ fn merge(mut files: [&[u8]; 2]) -> Vec<u8> {
     }
     let deletions = chunks.extract_if(.., |chunk| chunk.kind == ChunkKind::Deletion);
     let deletion = deletions.max_by_key(|chunk| chunk.offsets.end);
-    order::sort_by_key(&mut chunks, |chunk| {
-        (chunk.batches.is_empty(), chunk.offsets.start, Reverse(chunk.offsets.end))
-    });
+    chunks.sort_by_key(|chunk| (chunk.batches.is_empty(), chunk.offsets.start, Reverse(chunk.offsets.end)));
 
     let mut merged = Vec::new();
     let mut end = Offset::ZERO;

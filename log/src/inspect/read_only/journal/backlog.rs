@@ -8,7 +8,6 @@ use kseg_io_backends::{Backend, IoError};
 use kseg_journal::Event;
 
 use super::{PendingFile, take_valid_chunk};
-use crate::order;
 
 /// A topic id and a partition number.
 type Key = (Uuid, i32);
@@ -25,7 +24,7 @@ impl Backlog {
     /// Selects partitions, each with the offset from which its records are wanted.
     pub fn of(partitions: impl IntoIterator<Item = (Key, Offset)>) -> Backlog {
         let empty = |(key, floor)| (key, PendingFile { floor, ..PendingFile::default() });
-        Backlog { partitions: order::collect_map(partitions.into_iter().map(empty)), is_intact: true }
+        Backlog { partitions: partitions.into_iter().map(empty).collect(), is_intact: true }
     }
 
     /// Starts a partition with the records that an earlier replay left in its `folder`. Call it before reading the journal.

@@ -21,7 +21,6 @@ use crate::files::config::topics_file::Topics;
 use crate::files::manifest::Stored;
 use crate::files::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::config::LogConfig;
-use crate::order;
 use crate::own_files::{MANIFEST, OUTDATED_MANIFEST, TOPIC_CHANGES, TOPICS};
 use crate::sync::env::OnceLock;
 
@@ -153,7 +152,7 @@ impl Files {
 
         has_changed |= self.listing.refresh(backend, root, || {
             let mut entries = backend.names().list_names(root)?;
-            order::sort_by(&mut entries, |a, b| a.name.cmp(&b.name));
+            entries.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(Some(entries))
         })?;
 

@@ -23,7 +23,6 @@ use crate::files::config::topics_file::{Topic, Topics};
 use crate::files::manifest::{Manifest, PartitionClaim, TopicClaim};
 use crate::kafka::config::is_broker_dir;
 use crate::kafka::topic_name::{DirKind, check_topic_name, parse_dir_name};
-use crate::order;
 use crate::own_files::{
     OUTDATED_MANIFEST, STORE_ID, TOPIC_CHANGES, TOPICS, UNFINISHED_COPY, deletion_marker, removal_marker,
 };
@@ -173,7 +172,7 @@ impl DirSnapshot {
             }
             folders.push(Folder { path: self.root().join(name), partition, kind, state });
         }
-        order::sort_by(&mut folders, |a, b| (&a.partition, &a.path).cmp(&(&b.partition, &b.path)));
+        folders.sort_by(|a, b| (&a.partition, &a.path).cmp(&(&b.partition, &b.path)));
         Ok(folders)
     }
 

@@ -8,7 +8,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use kseg_io_backends::{Backend, Entry, IoError, Stat};
 
-use crate::order;
 use crate::sync::env;
 
 /// The longest step of a file system's clock, if it has fractions of a second, and if it does not.
@@ -81,7 +80,7 @@ impl FolderStamps {
         let stamp = |entry: &Entry| {
             (entry.name.clone(), Stamp::of(backend, &dir.join(&entry.name)).unwrap_or_default())
         };
-        let stamps = FolderStamps(order::collect_map(entries.iter().map(stamp)));
+        let stamps = FolderStamps(entries.iter().map(stamp).collect());
         Ok((entries, stamps))
     }
 

@@ -28,7 +28,6 @@ use crate::files::state::Checkpoint;
 use crate::files::swap_list::outcome::SwapOutcome;
 use crate::files::swap_list::parse_list_name;
 use crate::files::unsynced_roll::UnsyncedRoll;
-use crate::order;
 use crate::own_files::STATE;
 use crate::own_files::{self, Place};
 
@@ -78,9 +77,9 @@ impl Folder<'_> {
                 None => unknown.push(self.path(name)),
             }
         }
-        order::sort(&mut unknown);
+        unknown.sort();
         self.report.unknown = unknown;
-        order::sort(&mut files);
+        files.sort();
         Ok(files)
     }
 
@@ -106,7 +105,7 @@ impl Folder<'_> {
             lists.iter().map(|(suffix, name)| (name.as_str(), *suffix)),
         )?;
         // After another crash, a `.cleaned` file must still mark the `.swap` files that are incomplete.
-        order::sort_by_key(&mut files, |(_, file, _)| (file.suffix == Suffix::Cleaned, *file));
+        files.sort_by_key(|(_, file, _)| (file.suffix == Suffix::Cleaned, *file));
         let (mut kept, discarded): (Vec<_>, Vec<_>) =
             files.into_iter().partition(|file| outcome.keeps(file.1));
         if self.removes_leftover_indexes {
