@@ -4,6 +4,7 @@
 //! java) and print the commands they run.
 #![forbid(unsafe_code)]
 
+mod api;
 mod backends;
 mod ci;
 mod conformance;
@@ -46,6 +47,8 @@ type Outcome = Result<(), String>;
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
+    /// Print the lines and the public functions of each published crate
+    Api(api::Args),
     /// Run the CI steps in order and stop at the first failure
     Ci(ci::Args),
     /// Compare kseg with Kafka's recorded results and with a running Kafka
@@ -79,7 +82,7 @@ enum Task {
     Rivals(rivals::Args),
     /// Compare the speed with the latest release, and fail on a clear loss of over 10 % (needs an idle machine)
     Speed(speed::Args),
-    /// Check project conventions: layers, manifests, READMEs, paths, locks, test names and .gitignore
+    /// Check project conventions: layers, public paths, manifests, READMEs, locks, test names and .gitignore
     Tidy,
 }
 
@@ -94,6 +97,7 @@ fn main() -> ExitCode {
         Err(help) => help.exit(),
     };
     let outcome = match task {
+        Task::Api(args) => api::run(args),
         Task::Ci(args) => ci::run(args),
         Task::Conformance(args) => conformance::run(args),
         Task::Crash(args) => crash::run(args),

@@ -5,6 +5,7 @@
 mod environment;
 mod headlines;
 mod module_layers;
+mod public_surface;
 mod publishing;
 mod test_names;
 
@@ -79,6 +80,7 @@ pub(crate) fn check() -> Outcome {
     footprint(&mut found)?;
     publishing::check(&workspace, &mut found)?;
     publishing::check_pins(&workspace, &texts, &mut found);
+    public_surface::check(&workspace, &texts, &mut found)?;
     crate::guides::check(&mut found)?;
     headlines::check(&mut found)?;
     if found.is_empty() {
