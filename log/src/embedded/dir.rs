@@ -6,6 +6,7 @@ mod logs;
 mod manifest;
 pub(crate) mod offline_replay;
 pub(super) mod open;
+pub(crate) mod repairer;
 pub(crate) mod replay;
 mod resume;
 pub(crate) mod takeover;

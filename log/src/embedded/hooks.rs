@@ -39,7 +39,8 @@ use crate::sync::MutexGuard;
 pub(crate) use super::dir::DirStore;
 pub(crate) use super::dir::left_over::set_aside_left_over;
 pub(crate) use super::dir::open::StoreFiles;
-pub(crate) use super::dir::replay::RepairLog;
+pub(crate) use super::dir::repairer::{Repairer, SegmentEnd};
+pub(crate) use super::dir::replay::ReplayRepair;
 pub(crate) use super::dir_shared::SharedStore;
 pub(crate) use super::dir_shared::resume::Point;
 pub(crate) use super::partition::PartitionStore;
@@ -226,7 +227,7 @@ pub(crate) fn after_load(log: &mut Log, mode: RecoveryMode) -> Result<()> {
 // Opening a directory
 
 /// Fails if a store has lost the entry of a topic, or entries of its journal unless `repair` accepts that.
-pub(crate) fn check_dir(dir: &DirInner, repair: Option<RepairLog<'_>>) -> Result<()> {
+pub(crate) fn check_dir(dir: &DirInner, repair: Option<ReplayRepair<'_>>) -> Result<()> {
     dir.check_topics()?;
     if repair.is_some() { Ok(()) } else { dir.check_journal() }
 }
@@ -237,7 +238,7 @@ pub(crate) fn before_removing_marker(dir: &DirInner) -> Result<()> {
 }
 
 /// Moves the records of a journal, if there is one, to their logs.
-pub(crate) fn replay_journal(dir: &mut DirInner, repair: Option<RepairLog<'_>>) -> Result<()> {
+pub(crate) fn replay_journal(dir: &mut DirInner, repair: Option<ReplayRepair<'_>>) -> Result<()> {
     dir.store.journal_losses = dir.replay_journal(repair)?;
     Ok(())
 }

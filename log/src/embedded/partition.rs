@@ -2,6 +2,7 @@
 
 mod claims;
 pub(crate) mod membership;
+pub(crate) mod repair;
 pub(crate) mod restore;
 pub(crate) mod resume;
 pub(crate) mod tail;

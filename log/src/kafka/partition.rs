@@ -48,6 +48,7 @@ pub(crate) mod observer;
 mod own_state;
 mod planned_append;
 mod pressure;
+pub(crate) mod producer_replay;
 pub(crate) mod producer_tracking;
 pub(crate) mod replay_warnings;
 pub(crate) mod rewrite;

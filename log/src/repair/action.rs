@@ -17,7 +17,7 @@ use super::manifest::{self, Update};
 use crate::error::Result;
 use crate::files::parked;
 use crate::kafka::dir::move_folder::move_entry;
-use crate::kafka::partition::open::{Folder, LoadReport};
+use crate::kafka::partition::open::finish_folder;
 
 const COPY_BYTES: u64 = 1 << 20;
 
@@ -107,16 +107,7 @@ impl Action {
         let backend = &**shared;
         let names = backend.names();
         match self {
-            Action::FinishSwap(dir) => {
-                Folder {
-                    backend,
-                    dir: &dir,
-                    report: &mut LoadReport::default(),
-                    removes_leftover_indexes: false,
-                }
-                .finish_replacements()?;
-                names.sync_dir(&dir)?;
-            }
+            Action::FinishSwap(dir) => finish_folder(backend, &dir)?,
             Action::Rewrite(path, edits, saved) => rewrite(backend, &path, edits, saved)?,
             Action::Prepend(prepend) => prepend.apply(backend)?,
             Action::Shorten { log, bytes } => shorten(backend, &log, bytes)?,

@@ -21,8 +21,7 @@ use crate::inspect::read_only::lone::is_lone_log;
 use crate::inspect::read_only::snapshot::{DirSnapshot, FolderState};
 use crate::inspect::rolling::is_rolling_log;
 use crate::kafka::dir::{DirContents, LogDir};
-use crate::kafka::partition::producer_tracking::no_producers;
-use crate::kafka::producer::ProducerState;
+use crate::kafka::partition::producer_replay::ProducerReplay;
 use crate::kafka::topic_name::{DirKind, parse_dir_name, standalone_partition};
 use crate::own_files::ROLLING_CHECKPOINT;
 use crate::verify::Problem;
@@ -230,10 +229,8 @@ impl<'a> Files<'a> {
     }
 
     /// Returns the producers in the snapshot at `offset`, or no producers.
-    pub(super) fn producers(&self, offset: Offset) -> Result<ProducerState> {
-        let mut state = no_producers(i64::MAX);
-        state.take_over(self.snapshot(offset)?.unwrap_or_default(), 0);
-        Ok(state)
+    pub(super) fn producers(&self, offset: Offset) -> Result<ProducerReplay> {
+        Ok(ProducerReplay::new(self.snapshot(offset)?.unwrap_or_default()))
     }
 
     /// Visits the batches in a byte range that is known to be valid.

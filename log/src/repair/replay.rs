@@ -29,9 +29,9 @@ use super::survey::{Hole, Segment};
 use crate::error::Result;
 use crate::inspect::read_only::file::{BufferedFile, field};
 use crate::inspect::read_only::journal::PendingFile;
-use crate::kafka::partition::marks::LogPosition;
-use crate::kafka::partition::producer_tracking::{aborted_entry, marker_of, observe};
-use crate::kafka::producer::{ProducerEntry, ProducerState};
+use crate::kafka::partition::producer_replay::ProducerReplay;
+use crate::kafka::partition::producer_tracking::marker_of;
+use crate::kafka::producer::ProducerEntry;
 use crate::own_files::POSITIONS_TOPIC;
 
 /// A marker that replaces a lost one.
@@ -55,7 +55,7 @@ pub(super) struct Replay<'a> {
     /// The entries of the valid transaction indexes, by segment.
     indexed: &'a BTreeMap<Offset, Vec<AbortedTransaction>>,
     journalled: Option<&'a PendingFile>,
-    producers: ProducerState,
+    producers: ProducerReplay,
     /// Producers whose next marker must abort, because an earlier one is lost and was not replaced.
     doomed: BTreeSet<ProducerId>,
     /// The offset of the first surviving records of each open transaction.
@@ -190,9 +190,7 @@ impl<'a> Replay<'a> {
 
     fn observe(&mut self, batch: &Batch<'_>) -> Result<()> {
         self.check_snapshots(batch.last_offset())?;
-        // Like recovery, skip a batch that contradicts its producer's state.
-        let ended = observe(&mut self.producers, batch, LogPosition { segment: self.base, position: 0 })
-            .unwrap_or_default();
+        let ended = self.producers.observe(batch);
         if let Some((producer, offset)) = batch.producer_id().zip(batch.base_offset()) {
             if batch.is_control() {
                 self.first_records.remove(&producer);
@@ -200,9 +198,9 @@ impl<'a> Replay<'a> {
                 self.first_records.entry(producer).or_insert(offset);
             }
         }
-        for ended in &ended {
-            self.doomed.remove(&ended.0.producer);
-            self.aborted.extend(aborted_entry(ended).iter().flat_map(AbortedTransaction::encode));
+        for (producer, aborted) in &ended {
+            self.doomed.remove(producer);
+            self.aborted.extend(aborted.iter().flat_map(AbortedTransaction::encode));
         }
         if let Some((epoch, start_offset)) = batch.leader_epoch().zip(batch.base_offset())
             && epoch.get() >= 0
@@ -256,8 +254,7 @@ impl<'a> Replay<'a> {
                 let mut marker = BytesMut::new();
                 self.encode(Marker::abort(producer, true), at, &mut marker)?;
                 for batch in Batches::new(&marker).flatten() {
-                    let _ =
-                        observe(&mut self.producers, &batch, LogPosition { segment: self.base, position: 0 });
+                    self.producers.observe(&batch);
                 }
                 self.doomed.remove(&producer);
             }

@@ -20,8 +20,6 @@ use crate::files::offloaded::Offloaded;
 use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::inspect::read_only::journal::{PendingFile, Summary};
 use crate::kafka::config::{ConfigOrigin, ConfigResolver, ConfigSources, ResolvedConfig};
-use crate::kafka::partition::marks::LogPosition;
-use crate::kafka::partition::producer_tracking::observe;
 use crate::kafka::topic_name::CLUSTER_METADATA_TOPIC;
 use crate::verify::walk::leader_epochs;
 
@@ -375,7 +373,7 @@ fn first_open_transaction(files: &Files<'_>, bases: &[Offset]) -> Result<Option<
                 && let Ok(batch) = Batch::parse(walk.bytes(position, header.size())?)
             {
                 // An unreadable marker leaves its transaction open.
-                let _ = observe(&mut producers, &batch, LogPosition { segment, position });
+                producers.observe(&batch);
             }
             Ok(())
         })?;

@@ -49,11 +49,12 @@ use super::action::{Action, Save};
 use super::files::Files;
 use super::plan::Draft;
 use super::{Repair, Step, StepKind, manifest};
+use crate::embedded::dir::repairer::RepairDir;
 use crate::error::Result;
 use crate::files::start_file::StartFile;
 use crate::inspect::read_only::newest;
 use crate::inspect::read_only::offloaded::deleted_before;
-use crate::kafka::dir::{DirInner, LogDir};
+use crate::kafka::dir::LogDir;
 use crate::kafka::dir_shared::policy::space_for_repair;
 
 /// The size limit for all `.cut` files of a store that repairs itself.
@@ -139,49 +140,36 @@ pub fn repair_unopened(
     partition: &TopicPartition,
     extent: Extent,
 ) -> Result<Vec<Step>> {
-    let backend = dir.anchor().wrap_relieved(buffered);
-    let shared = &dir.inner.shared;
-    shared.health.check()?;
+    let dir = RepairDir::of(dir)?;
+    let backend = dir.anchored(buffered);
 
     let draft = match extent {
         Extent::Deleted => plan_deleted(dir, &*backend, partition)?,
-        Extent::Damaged | Extent::Redundant => plan_damaged(&dir.inner, &backend, partition, false)?,
+        Extent::Damaged | Extent::Redundant => plan_damaged(dir, &backend, partition, false)?,
     };
-    apply(&dir.inner, &backend, draft.actions)?;
+    apply(dir, &backend, draft.actions)?;
 
     if extent == Extent::Damaged {
         // The next open applies the partition's pending file.
-        shared.settings.accept_gaps();
+        dir.accept_gaps();
     }
     Ok(draft.steps)
 }
 
-/// Works like [`repair_unopened`] for a partition whose latest records are still in the journal.
-fn repair_before_replay(
-    dir: &DirInner,
-    buffered: Arc<dyn Backend>,
-    partition: &TopicPartition,
-) -> Result<()> {
-    let backend = dir.shared.anchor.wrap_relieved(buffered);
-    let draft = plan_damaged(dir, &backend, partition, true)?;
-    apply(dir, &backend, draft.actions)
-}
-
 fn plan_damaged(
-    dir: &DirInner,
+    dir: RepairDir<'_>,
     backend: &Arc<dyn Backend>,
     partition: &TopicPartition,
     awaits_replay: bool,
 ) -> Result<Draft> {
     // The plan reads the manifest's file.
-    dir.shared.store.manifest.sync()?;
-    let config = dir.config.lock().clone();
-    options(backend).plan_unopened(&dir.path, partition, config, dir.clean, awaits_replay)
+    dir.manifest().sync()?;
+    options(backend).plan_unopened(dir.path(), partition, dir.config(), dir.was_clean(), awaits_replay)
 }
 
-fn apply(dir: &DirInner, backend: &Arc<dyn Backend>, actions: Vec<Action>) -> Result<()> {
+fn apply(dir: RepairDir<'_>, backend: &Arc<dyn Backend>, actions: Vec<Action>) -> Result<()> {
     actions.into_iter().try_for_each(|action| match action {
-        Action::UpdateManifest(_, updates) => manifest::record(&dir.shared.store.manifest, updates),
+        Action::UpdateManifest(_, updates) => manifest::record(dir.manifest(), updates),
         other => other.apply(backend),
     })
 }
@@ -193,9 +181,9 @@ fn options(backend: &Arc<dyn Backend>) -> Repair {
 }
 
 /// Plans to replace the damaged batches below the log start, and stores their deletion.
-fn plan_deleted(dir: &LogDir, backend: &dyn Backend, partition: &TopicPartition) -> Result<Draft> {
+fn plan_deleted(dir: RepairDir<'_>, backend: &dyn Backend, partition: &TopicPartition) -> Result<Draft> {
     let folder = dir.path().join(partition.to_string());
-    let claim = dir.inner.shared.store.manifest.read(|manifest| manifest.partitions.get(partition).cloned());
+    let claim = dir.manifest().read(|manifest| manifest.partitions.get(partition).cloned());
     let claimed = claim.unwrap_or_default().offsets;
     let start = claimed.start.max(deleted_before(backend, &folder)?);
 
@@ -203,7 +191,7 @@ fn plan_deleted(dir: &LogDir, backend: &dyn Backend, partition: &TopicPartition)
     let bases = files.offsets(FileKind::Log);
     let mut draft = Draft::default();
     // If all claimed records are deleted, a gap across their end means that the last base offset was raised.
-    let is_compacted = dir.inner.config.lock().partition(partition).effective().cleanup_policy.compact;
+    let is_compacted = dir.config().partition(partition).effective().cleanup_policy.compact;
     let are_all_deleted = claimed.end == start || (claimed.end < start && !is_compacted);
     let is_loss = |gap: Range<Offset>| are_all_deleted && gap.start < start && gap.end > start;
 

@@ -58,7 +58,7 @@ impl DirInner {
     fn lacks_room_for_repair(&self, claim: Option<&PartitionClaim>, mode: RecoveryMode) -> bool {
         let last = claim.and_then(|claim| claim.segments.as_ref()?.last());
         let free = self.options.backend.names().available_space(&self.path);
-        mode.surveyor.is_some()
+        mode.repairer.is_some()
             && last.zip(free).is_some_and(|(last, free)| free < space_for_repair(last.size))
     }
 

@@ -7,7 +7,8 @@ use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::{Backend, DirAnchor, Entry, Kind};
 
 use super::DirStore;
-use super::replay::RepairLog;
+use super::repairer::Repairer;
+use super::replay::ReplayRepair;
 use super::resume::trusts_folders;
 use crate::embedded::dir_shared::SharedStore;
 use crate::embedded::dir_shared::resume::ResumePoints;
@@ -21,7 +22,7 @@ use crate::kafka::dir::open::Opening;
 use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
-use crate::kafka::dir_shared::policy::{OnGap, SurveySegments};
+use crate::kafka::dir_shared::policy::OnGap;
 use crate::kafka::dir_shared::settings::DirSettings;
 use crate::own_files::STATE;
 use crate::runtime::background_error::BackgroundErrors;
@@ -34,17 +35,19 @@ impl LogDir {
         path: &Path,
         mut options: LogDirOptions,
         accept_loss: bool,
-        surveyor: Option<&'static dyn SurveySegments>,
-        repair: Option<RepairLog<'_>>,
+        repairer: Option<&'static dyn Repairer>,
+        repair_backend: Option<&Arc<dyn Backend>>,
     ) -> Result<LogDir> {
         let mut opening = Opening::new(Mode::Store, &mut options);
-        opening.recovery.surveyor = surveyor;
+        opening.recovery.repairer = repairer;
         if accept_loss {
             opening.recovery.protect_durable = false;
             opening.recovery.on_gap = OnGap::Fill;
         }
         let locked = LogDir::prepare_with(path, options, opening, &|names, file| names.lock(file))?;
 
+        let repair =
+            repairer.zip(repair_backend).map(|(repairer, backend)| ReplayRepair { repairer, backend });
         let lacks_room = repair.is_some() && locked.0.lacks_room_for_replay()?;
         locked.begin_with(repair.filter(|_| lacks_room))
     }

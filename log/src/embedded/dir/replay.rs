@@ -34,10 +34,11 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_io_backends::{OpenHow, Verdict};
+use kseg_io_backends::{Backend, OpenHow, Verdict};
 use kseg_journal::Event;
 use kseg_segment::internal::{persist_marked, unused_cut_name};
 
+use super::repairer::{RepairDir, Repairer};
 use crate::embedded::partition::restore::{Applied, Restore, SideFile};
 use crate::error::class::{ErrorClass, is_permission_denied};
 use crate::error::{Error, Result};
@@ -51,9 +52,8 @@ use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::dir::checkpoints::Offsets;
 use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::dir_shared::policy::{OnGap, RecoveryMode, space_for_repair};
-use crate::kafka::partition::Inner;
-use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
+use crate::kafka::partition::{Inner, Log};
 use crate::own_files::PENDING;
 use crate::sync::{Mutex, for_each};
 
@@ -62,8 +62,13 @@ const BUFFER_BYTES: usize = 16 << 20;
 /// The threads mostly wait for the device.
 const THREADS: usize = 8;
 
-/// A function that repairs the files of a partition before their replay. Repairs belong to a higher layer.
-pub(crate) type RepairLog<'a> = &'a (dyn Fn(&DirInner, &TopicPartition) -> Result<()> + Sync);
+/// The means to repair the files of a partition before their replay.
+#[derive(Clone, Copy)]
+pub(crate) struct ReplayRepair<'a> {
+    pub(crate) repairer: &'static dyn Repairer,
+    /// A backend with buffered I/O.
+    pub(crate) backend: &'a Arc<dyn Backend>,
+}
 
 /// The action to take on a journal with unreadable frames.
 #[derive(Clone, Copy)]
@@ -76,7 +81,7 @@ pub(super) enum OnDamage<'a> {
     },
     /// Works like `Skip` on a full disk. Each damaged log is repaired at once, so its records need no pending file and can
     /// stay in the journal.
-    Repair(RepairLog<'a>),
+    Repair(ReplayRepair<'a>),
 }
 
 /// The parts of a journal that a replay did not apply.
@@ -198,7 +203,7 @@ impl DirInner {
     }
 
     /// Restores the records that exist only in the journal, and returns warnings. The logs that it opens stay open.
-    pub(crate) fn replay_journal(&self, repair: Option<RepairLog<'_>>) -> Result<Vec<String>> {
+    pub(crate) fn replay_journal(&self, repair: Option<ReplayRepair<'_>>) -> Result<Vec<String>> {
         let backend = &*self.options.backend;
         if !kseg_journal::exists(backend, &self.path)? && self.journal_loss()?.is_none() {
             return Ok(Vec::new());
@@ -604,7 +609,7 @@ impl Replay<'_> {
             (opened, _) => return opened,
         };
 
-        match repair(self.dir, partition) {
+        match repair.repairer.before_replay(RepairDir(self.dir), Arc::clone(repair.backend), partition) {
             // A pending file may still fit. The store then repeats the repair, and reports its failure.
             Err(failure) if !is_io(&failure) || ErrorClass::of(&failure) == ErrorClass::DiskFull => {
                 return Err(error);

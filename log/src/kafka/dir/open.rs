@@ -237,7 +237,7 @@ impl LockedDir {
     }
 
     /// Works like [`begin`](Self::begin). With `repair`, the replay accepts losses instead of leaving them to a later repair.
-    pub(crate) fn begin_with(self, repair: Option<hooks::RepairLog<'_>>) -> Result<LogDir> {
+    pub(crate) fn begin_with(self, repair: Option<hooks::ReplayRepair<'_>>) -> Result<LogDir> {
         let LockedDir(mut dir) = self;
         let (is_broker_dir, warnings) = {
             let config = dir.config.lock();

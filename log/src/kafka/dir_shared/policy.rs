@@ -1,13 +1,7 @@
-//! The mode of a recovery, and the analyses that it needs from higher layers.
-
-use std::ops::Range;
-use std::path::Path;
-
-use kseg_format::Offset;
-use kseg_io_backends::Backend;
+//! The mode of a recovery.
 
 use super::mode::Mode;
-use crate::embedded::hooks::SegmentClaim;
+use crate::embedded::hooks::Repairer;
 
 /// The choices for one recovery of a log, including the replay into it. The default is Kafka's behaviour.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,7 +14,7 @@ pub(crate) struct RecoveryMode {
     pub(crate) sync_before_roll: bool,
     pub(crate) on_gap: OnGap,
     /// Set if recovery passes damage on a full disk, and resolves overlapping segments.
-    pub(crate) surveyor: Option<&'static dyn SurveySegments>,
+    pub(crate) repairer: Option<&'static dyn Repairer>,
 }
 
 impl RecoveryMode {
@@ -30,7 +24,7 @@ impl RecoveryMode {
         protect_durable: true,
         sync_before_roll: true,
         on_gap: OnGap::Wait,
-        surveyor: None,
+        repairer: None,
     };
 }
 
@@ -46,45 +40,7 @@ pub(crate) enum OnGap {
     Truncate,
 }
 
-/// Invalid bytes in a segment, and the offsets that they had.
-#[derive(Clone, Debug)]
-pub(crate) struct DamagedRange {
-    pub(crate) bytes: Range<u64>,
-    pub(crate) offsets: Range<Offset>,
-}
-
-/// The offset at which a segment should end.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum SegmentEnd {
-    NextBase(Offset),
-    /// The segment is the last one, and its log has reached this offset.
-    AtLeast(Offset),
-}
-
 /// Returns the free space with which a disk stays usable while a repair copies a segment of `size` bytes.
 pub(crate) fn space_for_repair(size: u64) -> u64 {
     size + size / 4 + (256 << 10)
-}
-
-/// The analyses that recovery shares with repair, which is a higher layer.
-pub(crate) trait SurveySegments: std::fmt::Debug + Sync + std::panic::RefUnwindSafe {
-    /// Returns the damage in the segment at `base`, or nothing if only `kseg repair` may decide about it.
-    fn locate(
-        &self,
-        backend: &dyn Backend,
-        folder: &Path,
-        base: Offset,
-        end: SegmentEnd,
-        is_compacted: bool,
-    ) -> crate::Result<Vec<DamagedRange>>;
-
-    /// Returns those of the `segments` in `folder` that an earlier one has replaced. Each is a base offset and a size.
-    fn superseded(
-        &self,
-        backend: &dyn Backend,
-        folder: &Path,
-        segments: &[(Offset, u64)],
-        claims: &[SegmentClaim],
-        is_compacted: bool,
-    ) -> crate::Result<Vec<Offset>>;
 }

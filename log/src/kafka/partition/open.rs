@@ -89,8 +89,9 @@ use crate::{file_limits, own_files};
 
 pub(crate) use self::gaps::check_end_of_rolling_log;
 use self::identity::identify;
-pub(crate) use self::replacements::Folder;
+use self::replacements::Folder;
 use self::replacements::SegmentFile;
+pub use self::replacements::finish_folder;
 pub use self::report::LoadReport;
 
 /// The lock file of a data directory.
@@ -529,7 +530,7 @@ impl Inner {
             mode: mode.role,
             decompressed_limit: options.decompressed_bytes_max.unwrap_or(usize::MAX).min(i32::MAX as usize),
             headroom: super::headroom::Share::new(shared.as_ref().map(|shared| &shared.space_needs)),
-            has_reserve: mode.surveyor.is_some(),
+            has_reserve: mode.role == Mode::Store,
             shared,
             keeps_evidence,
             needs: Mutex::default(),
@@ -729,7 +730,7 @@ impl Loading<'_> {
 
         self.remove_roll_files()?;
         // A store never truncates.
-        if !self.clean && !files.is_empty() && self.mode.surveyor.is_none() {
+        if !self.clean && !files.is_empty() && self.mode.repairer.is_none() {
             log.sync_inherited()?;
         }
         let recovered_from =

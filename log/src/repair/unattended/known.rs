@@ -1,6 +1,6 @@
 //! The damage that has been found in an open log.
 //!
-//! Lock order: the log's `sealed` lock, the markers, then the list of surveys.
+//! Lock order: the log's [`RepairLock`], the markers, then the list of surveys.
 
 use std::fmt;
 use std::ops::Range;
@@ -12,8 +12,8 @@ use kseg_segment::{FileKind, Segment};
 
 use super::markers::Markers;
 use super::segment::SegmentPlan;
+use crate::embedded::partition::repair::{RepairLock, RepairLog};
 use crate::error::Result;
-use crate::files::manifest::Change;
 use crate::inspect::record_reader::gaps;
 use crate::kafka::partition::Log;
 use crate::kafka::record_reader::RecordBuffer;
@@ -59,14 +59,7 @@ impl Damage {
 
     /// Durably records the loss of the records that are not deleted. On a full disk, a later checkpoint stores it.
     pub(super) fn accept(&self, log: &Log) -> Result<()> {
-        let log = &log.inner;
-        let offsets = self.offsets.start.max(log.marks().readable_start())..self.offsets.end;
-        let Some(shared) = log.shared.as_ref().filter(|_| self.is_lost && !offsets.is_empty()) else {
-            return Ok(());
-        };
-
-        log.record_while_claimed(Change::Accept(log.partition.clone(), offsets));
-        log.track_health(shared.store.manifest.sync_if_space())
+        if self.is_lost { RepairLog(log).accept_loss(self.offsets.clone()) } else { Ok(()) }
     }
 }
 
@@ -99,10 +92,9 @@ impl KnownDamage {
             return;
         }
 
-        let _sealed = log.inner.sealed.lock();
-        let segments = log.inner.segments();
+        let lock = RepairLog(log).lock();
         for &base in damaged {
-            match segments.get(base).map(|segment| self.survey(log, segment)) {
+            match lock.segment(base).map(|segment| self.survey(log, &lock, &segment)) {
                 // The marker stays for the next open, and a reader gets the error.
                 Some(Err(error)) => tracing::warn!(%error, "cannot check a segment with known damage"),
                 _ => _ = self.markers.lock().possible.insert(base),
@@ -124,9 +116,8 @@ impl KnownDamage {
     pub fn list(&self, log: &Log) -> Vec<Damage> {
         let surveys = self.current(log);
         let all = surveys.iter().flat_map(|(_, survey)| &survey.plan.damage);
-        let is_visible = |damage: &&Damage| {
-            damage.offsets.end > damage.offsets.start.max(log.inner.marks().readable_start())
-        };
+        let is_visible =
+            |damage: &&Damage| damage.offsets.end > damage.offsets.start.max(RepairLog(log).readable_start());
 
         let mut found: Vec<_> = all.filter(is_visible).cloned().collect();
         found.sort_by_key(|damage| damage.offsets.start);
@@ -135,17 +126,19 @@ impl KnownDamage {
 
     /// Returns the damage that stops a read at `offset`. If there is none, another read gets past any earlier damage.
     pub fn at(&self, log: &Log, offset: Offset) -> Result<Option<Damage>> {
-        let _sealed = log.inner.sealed.lock();
+        let lock = RepairLog(log).lock();
         let known =
             self.list(log).into_iter().find(|damage| (damage.after..damage.offsets.end).contains(&offset));
         if known.is_some() {
             return Ok(known);
         }
 
-        let segments = log.inner.segments();
-        let Some(first) = segments.floor_index(offset) else { return Ok(None) };
-        for segment in &segments.as_slice()[first..] {
-            let plan = self.survey(log, segment)?;
+        let segments = lock.segments_from(offset);
+        if segments.first().is_none_or(|first| first.base_offset() > offset) {
+            return Ok(None);
+        }
+        for segment in &segments {
+            let plan = self.survey(log, &lock, segment)?;
             let next = offset.max(segment.base_offset());
             // Compaction can leave a gap at the end of a segment.
             if plan.end > next {
@@ -161,15 +154,16 @@ impl KnownDamage {
 
     /// Reads all segments.
     pub fn search(&self, log: &Log) -> Result<()> {
-        let _sealed = log.inner.sealed.lock();
-        let segments = log.inner.segments();
-        segments.as_slice().iter().try_for_each(|segment| self.survey(log, segment).map(drop))
+        let lock = RepairLog(log).lock();
+        lock.segments_from(Offset::ZERO)
+            .iter()
+            .try_for_each(|segment| self.survey(log, &lock, segment).map(drop))
     }
 
     /// Reads the segments whose files have been put back, and those from the offset `written` on that are missing or too short.
     /// Appends through an open descriptor do not notice a removal.
     pub fn check_files(&self, log: &Log, written: Option<Offset>) -> Result<()> {
-        let _sealed = log.inner.sealed.lock();
+        let lock = RepairLog(log).lock();
         let is_whole = |segment: &Segment| {
             // An open file can have queued writes.
             let size_min = if segment.is_open() { 0 } else { segment.size() };
@@ -181,14 +175,14 @@ impl KnownDamage {
 
         for (segment, survey) in self.current(log) {
             if survey.was_missing && is_whole(&segment)? {
-                self.survey(log, &segment)?;
+                self.survey(log, &lock, &segment)?;
             }
         }
 
         let Some(written) = written else { return Ok(()) };
-        for segment in log.inner.segments().range(written, Offset::new(i64::MAX))? {
+        for segment in &lock.segments_from(written) {
             if !is_whole(segment)? {
-                self.survey(log, segment)?;
+                self.survey(log, &lock, segment)?;
             }
         }
         Ok(())
@@ -202,28 +196,25 @@ impl KnownDamage {
     fn current(&self, log: &Log) -> Vec<(Arc<Segment>, Surveyed)> {
         let mut found = Vec::new();
         self.surveys.lock().retain(|survey| {
-            let segment = survey.segment.upgrade().filter(|segment| is_listed(log, segment));
+            let segment = survey.segment.upgrade().filter(|segment| RepairLog(log).has(segment));
             segment.map(|segment| found.push((segment, survey.clone()))).is_some()
         });
         found
     }
 
-    /// Reads a segment of the log, and remembers its damage. The caller holds the `sealed` lock.
-    pub(super) fn survey(&self, log: &Log, segment: &Arc<Segment>) -> Result<Arc<SegmentPlan>> {
-        let inner = &log.inner;
+    /// Reads a segment of the log, and remembers its damage.
+    pub(super) fn survey(
+        &self,
+        log: &Log,
+        lock: &RepairLock<'_>,
+        segment: &Arc<Segment>,
+    ) -> Result<Arc<SegmentPlan>> {
         let base = segment.base_offset();
-        let (size, end) = inner.locked(|_, _| {
-            inner.check_writable()?;
-            if segment.is_open() {
-                inner.fence_on(segment.write_out().map_err(|error| inner.wrap(error)))?;
-            }
-            let next = inner.segments().above(base).first().map(|next| next.base_offset());
-            Ok((segment.size(), next.unwrap_or(inner.log_end())))
-        })?;
+        let (size, end) = lock.write_out(segment)?;
 
         let files = Files::of_segment(log.backend(), log.dir(), base, size)?;
         let is_loss =
-            |gap| !inner.config().cleanup_policy.compact && gaps::is_loss(log.backend(), log.dir(), gap);
+            |gap| !log.config().cleanup_policy.compact && gaps::is_loss(log.backend(), log.dir(), gap);
         let plan = Arc::new(SegmentPlan::new(&files, base, Some(end), end, &is_loss)?);
         let was_missing = files.size(base, FileKind::Log).is_none();
 
@@ -241,8 +232,4 @@ impl KnownDamage {
         self.store(log);
         Ok(plan)
     }
-}
-
-pub(super) fn is_listed(log: &Log, segment: &Arc<Segment>) -> bool {
-    log.inner.segments().get(segment.base_offset()).is_some_and(|listed| Arc::ptr_eq(listed, segment))
 }

@@ -1,6 +1,6 @@
 //! The empty files that name the segments with known damage, so that the next open reads those segments again.
 //!
-//! A marker is only a hint, and needs no block. Earlier releases would take a new kind of entry in the manifest for damage.
+//! A marker is only a hint, and needs no block.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use kseg_format::Offset;
 use kseg_io_backends::OpenHow;
 
+use crate::embedded::partition::repair::RepairLog;
 use crate::error::Result;
 use crate::kafka::partition::Log;
 use crate::own_files::DAMAGED_PREFIX;
@@ -27,8 +28,8 @@ impl Markers {
         if self.possible == damaged && self.durable == damaged {
             return Ok(());
         }
-        log.inner.check_usable()?;
-        let backend = &log.inner.backend;
+        RepairLog(log).check_usable()?;
+        let backend = log.backend();
 
         self.durable.retain(|base| damaged.contains(base));
         for &base in self.possible.difference(&damaged) {
@@ -42,7 +43,7 @@ impl Markers {
 
         match backend.names().sync_dir(log.dir()) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Err(error.into()),
-            synced => log.inner.track_health(synced.map_err(Into::into))?,
+            synced => RepairLog(log).check_sync(synced)?,
         }
         self.durable = damaged;
         Ok(())

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
 
-use super::repair_before_replay;
 use super::segment::SegmentPlan;
+use super::{apply, plan_damaged};
+use crate::embedded::dir::repairer::{DamagedRange, RepairDir, Repairer, SegmentEnd};
 use crate::error::Result;
 use crate::files::manifest::SegmentClaim;
-use crate::kafka::dir::{DirInner, LogDir, LogDirOptions};
-use crate::kafka::dir_shared::policy::{DamagedRange, SegmentEnd, SurveySegments};
+use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::repair::files::Files;
 use crate::repair::overlap;
 
@@ -25,24 +25,13 @@ pub fn open_store(
     accept_loss: bool,
     repair_backend: Option<Arc<dyn Backend>>,
 ) -> Result<LogDir> {
-    let repair = repair_backend.map(|buffered| {
-        move |dir: &DirInner, partition: &TopicPartition| {
-            repair_before_replay(dir, Arc::clone(&buffered), partition)
-        }
-    });
-    LogDir::open_for_store(
-        path,
-        options,
-        accept_loss,
-        Some(&Surveyor),
-        repair.as_ref().map(|repair| repair as _),
-    )
+    LogDir::open_for_store(path, options, accept_loss, Some(&Surveyor), repair_backend.as_ref())
 }
 
 #[derive(Debug)]
 struct Surveyor;
 
-impl SurveySegments for Surveyor {
+impl Repairer for Surveyor {
     fn locate(
         &self,
         backend: &dyn Backend,
@@ -73,5 +62,16 @@ impl SurveySegments for Surveyor {
     ) -> Result<Vec<Offset>> {
         overlap::Folder { backend, path: folder, claims, is_compacted, skips_claimed: true }
             .superseded(segments)
+    }
+
+    fn before_replay(
+        &self,
+        dir: RepairDir<'_>,
+        buffered: Arc<dyn Backend>,
+        partition: &TopicPartition,
+    ) -> Result<()> {
+        let backend = dir.anchored(buffered);
+        let draft = plan_damaged(dir, &backend, partition, true)?;
+        apply(dir, &backend, draft.actions)
     }
 }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use kseg_format::{Batch, Batches, Offset};
-use kseg_io_backends::{Op, OpenHow};
+use kseg_io_backends::OpenHow;
 use kseg_segment::{BatchReader, Finished, ReadAt, Replacement, Segment};
 
-use super::known::{KnownDamage, is_listed};
+use super::known::KnownDamage;
 use super::segment::SegmentPlan;
 use super::{Extent, check_space};
+use crate::embedded::partition::repair::RepairLog;
 use crate::error::Result;
 use crate::kafka::partition::Log;
 use crate::repair::action::{Edit, restore_folder, save_damage};
@@ -48,7 +49,8 @@ impl KnownDamage {
         let removed = if is_missing && segment.is_open() { segment.region_from(None).ok() } else { None };
         check_space(backend, log.dir(), Some(segment.size()).filter(|_| !is_missing || removed.is_some()))?;
 
-        restore_length(log, segment)?;
+        RepairLog(log)
+            .restore_length(segment, |id| restore_folder(backend, parent(log.dir()), log.partition(), id))?;
         if log.active_base_offset()? == segment.base_offset() {
             log.roll(None)?;
         }
@@ -68,27 +70,25 @@ impl KnownDamage {
         };
 
         log.replace_segments(&[old], &new)?;
-        log.inner.locate_start_or_report();
+        RepairLog(log).locate_start();
         tracing::warn!(file = %path.display(), "repaired the segment");
         Ok(true)
     }
 
     /// Reads a sealed segment again, records its losses and returns its edits, unless it must stay as it is.
     fn accept_damage(&self, log: &Log, segment: &Arc<Segment>, extent: Extent) -> Result<Option<Vec<Edit>>> {
-        let sealed = log.inner.sealed.lock();
-        if !is_listed(log, segment) {
+        let lock = RepairLog(log).lock();
+        if !RepairLog(log).has(segment) {
             return Ok(None);
         }
-        let plan = self.survey(log, segment)?;
-        drop(sealed);
+        let plan = self.survey(log, &lock, segment)?;
+        drop(lock);
 
         if !may_apply(log, &plan, extent) {
             return Ok(None);
         }
         plan.damage.iter().try_for_each(|damage| damage.accept(log))?;
-        if let Some(shared) = &log.inner.shared {
-            shared.store.manifest.sync()?;
-        }
+        RepairLog(log).sync_losses()?;
         Ok(Some(plan.damage.iter().map(|damage| damage.edit.clone()).collect()))
     }
 }
@@ -96,34 +96,6 @@ impl KnownDamage {
 fn may_apply(log: &Log, plan: &SegmentPlan, extent: Extent) -> bool {
     let Some(last) = plan.damage.last().filter(|_| plan.refusal.is_none()) else { return false };
     extent != Extent::Deleted || last.offsets.end <= log.log_start_offset()
-}
-
-/// Gives a missing or shortened file its former length, so that the segment can be sealed and flushed.
-fn restore_length(log: &Log, segment: &Segment) -> Result<()> {
-    let inner = &log.inner;
-    inner.locked(|_, _| {
-        inner.check_writable()?;
-        let (backend, path, len) = (log.backend(), segment.path(), segment.size());
-        if backend.names().stat(log.dir())?.is_none() {
-            let id = inner
-                .shared
-                .as_ref()
-                .and_then(|dir| dir.store.manifest.read(|all| all.id_of_open(log.partition())));
-            restore_folder(backend, parent(log.dir()), log.partition(), id)?;
-            inner.write_epochs()?;
-        }
-        if segment.is_open() {
-            inner.fence_on(segment.write_out().map_err(|error| inner.wrap(error)))?;
-        }
-
-        if backend.names().stat(&path)?.is_none_or(|stat| stat.len < len) {
-            let file = backend.open(&path, OpenHow::Create)?;
-            file.submit(Op::SetLen { len }).wait().result?;
-            file.submit(Op::Flush { metadata: true }).wait().result?;
-            backend.names().sync_dir(log.dir())?;
-        }
-        Ok(())
-    })
 }
 
 /// Writes the batches of `file` with `edits` to one or more replacements of `segment`.
@@ -142,7 +114,7 @@ fn copy<F: ReadAt + ?Sized>(log: &Log, segment: &Segment, file: &F, edits: &[Edi
     writer.keep(file, position..segment.size())?;
     writer.write()?;
 
-    let last = writer.current.finish(None).map_err(|error| log.inner.wrap(error))?;
+    let last = writer.current.finish(None).map_err(|error| RepairLog(log).segment_error(error))?;
     writer.finished.push(last);
     Ok(writer.finished)
 }
@@ -161,7 +133,7 @@ impl Writer<'_> {
     fn keep<F: ReadAt + ?Sized>(&mut self, file: &F, bytes: Range<u64>) -> Result<()> {
         let mut reader = BatchReader::new(file, bytes.start, bytes.end);
         while reader.position() < bytes.end {
-            let next = reader.next().map_err(|error| self.log.inner.wrap(error))?;
+            let next = reader.next().map_err(|error| RepairLog(self.log).segment_error(error))?;
             let Some((_, batch)) = next.filter(|(_, batch)| batch.verify().is_ok()) else {
                 return refuse(&file.path(), "the segment has changed during its repair");
             };
@@ -175,7 +147,7 @@ impl Writer<'_> {
     }
 
     fn write(&mut self) -> Result<()> {
-        let wrap = |error| self.log.inner.wrap(error);
+        let wrap = |error| RepairLog(self.log).segment_error(error);
         while !self.buffer.is_empty() {
             let batches = self.buffer.split_to(self.current.room_for(&self.buffer).map_err(wrap)?).freeze();
             match Batches::new(&batches).flatten().last().as_ref().map(|last: &Batch<'_>| last.last_offset())

@@ -13,10 +13,11 @@ use kseg_segment::{Recovered, Segment};
 
 use super::Loading;
 use super::decision::was_durable;
+use crate::embedded::hooks::SegmentEnd;
 use crate::error::Result;
 use crate::error::class::ErrorClass;
 use crate::inspect::read_only::remains::Remains;
-use crate::kafka::dir_shared::policy::{SegmentEnd, space_for_repair};
+use crate::kafka::dir_shared::policy::space_for_repair;
 
 /// The size of a `.cut` file that may come from a store's reserve.
 const CUT_FROM_RESERVE_MAX: u64 = 128 << 10;
@@ -42,7 +43,7 @@ impl Loading<'_> {
     /// Returns the free disk space, if it is known and the log is a store's.
     fn free_space(&self) -> Option<u64> {
         let log = self.log;
-        self.mode.surveyor.and_then(|_| log.backend.names().available_space(&log.dir))
+        self.mode.repairer.and_then(|_| log.backend.names().available_space(&log.dir))
     }
 
     /// Returns whether a repair may not fit. It needs a copy of a segment, and a pending file for the journalled records.
@@ -153,12 +154,12 @@ impl Loading<'_> {
     /// Keeps all damage in `segment`, except for a damaged end that starts after `position`.
     fn keep_damage_up_to(&mut self, segment: &Segment, end: SegmentEnd, position: u64) -> Result<bool> {
         let log = self.log;
-        let Some(surveyor) = self.mode.surveyor else { return Ok(false) };
+        let Some(repairer) = self.mode.repairer else { return Ok(false) };
         let base = segment.base_offset();
 
         let mut has_progress = false;
         for damage in
-            surveyor.locate(&*log.reader_backend, &log.dir, base, end, log.config().cleanup_policy.compact)?
+            repairer.locate(&*log.reader_backend, &log.dir, base, end, log.config().cleanup_policy.compact)?
         {
             // The next check decides whether a damaged end is only an interrupted write.
             let is_last = damage.bytes.end >= segment.size();

@@ -158,6 +158,13 @@ impl Folder<'_> {
     }
 }
 
+/// Finishes or rolls back the interrupted swaps of the closed log in `dir`, as its next open would.
+pub fn finish_folder(backend: &dyn Backend, dir: &Path) -> Result<()> {
+    let report = &mut LoadReport::default();
+    Folder { backend, dir, report, removes_leftover_indexes: false }.finish_replacements()?;
+    Ok(backend.names().sync_dir(dir)?)
+}
+
 /// Returns whether `name` is a known non-segment file: metadata, a checkpoint, its temporary file or a `.cut`
 /// file.
 fn is_auxiliary_file(name: &str) -> bool {

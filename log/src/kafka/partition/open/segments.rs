@@ -98,7 +98,7 @@ impl Loading<'_> {
     pub(super) fn missing_segments(&self, files: &[SegmentFile]) -> BTreeSet<Offset> {
         // A store finds and reports its losses with its manifest, which may not have claimed its only segment yet.
         let has_segment = files.iter().any(|(_, file, _)| file.kind == FileKind::Log);
-        if self.mode.surveyor.is_some() && has_segment {
+        if self.mode.repairer.is_some() && has_segment {
             return BTreeSet::new();
         }
 
@@ -141,13 +141,13 @@ impl Loading<'_> {
     /// Sets aside the inputs of a compaction that a plain copy of a store has next to its result.
     pub(super) fn set_aside_superseded(&mut self) -> Result<()> {
         let log = self.log;
-        let Some(surveyor) = self.mode.surveyor else { return Ok(()) };
+        let Some(repairer) = self.mode.repairer else { return Ok(()) };
         let segments = log.segments();
 
         let sizes = Vec::from_iter(segments.as_slice().iter().map(|one| (one.base_offset(), one.size())));
         let claims = hooks::claimed_segments(log);
         let is_compacted = log.config().cleanup_policy.compact;
-        let bases = surveyor.superseded(
+        let bases = repairer.superseded(
             &*log.reader_backend,
             &log.dir,
             &sizes,

@@ -50,7 +50,7 @@ impl Case {
                     protect_durable: flag(0),
                     sync_before_roll: flag(1),
                     on_gap,
-                    surveyor: None,
+                    repairer: None,
                 },
                 is_embedded: flag(2),
                 log_start: offset(1),
