@@ -15,9 +15,8 @@ use std::sync::Arc;
 use kseg_cleaner::{Cleaner, CleanerOptions, Dirty, Unhindered};
 use kseg_format::{BATCH_OVERHEAD, BatchOptions, Codec, Offset, Timestamp, testing};
 use kseg_io_backends::Backend;
-use kseg_log::repair::{Plan, Repair, StepKind};
-use kseg_log::verify::{Problem, Verifier};
 use kseg_log::{Isolation, Log, LogConfig, OpenOptions};
+use kseg_repair::{Plan, Problem, Repair, StepKind, Verifier};
 use tempfile::TempDir;
 
 const SEGMENT: &str = "00000000000000000000.log";

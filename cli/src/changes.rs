@@ -8,7 +8,7 @@ use kseg_format::Offset;
 use kseg_log::Log;
 use kseg_log::diagnostics::CutReason;
 use kseg_log::read::ReadWarning;
-use kseg_log::repair::{Plan, Step, StepKind};
+use kseg_repair::{Plan, Step, StepKind};
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use crate::data_dir::Access;

@@ -10,7 +10,9 @@ use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::directory::{DirContents, DirKind, parse_dir_name};
 use kseg_log::internal::store::StoreDir;
 use kseg_log::internal::{inspect, own_files};
-use kseg_log::{Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition, verify};
+use kseg_log::{Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition};
+use kseg_repair::Severity;
+use kseg_repair::internal::single_file;
 
 use crate::changes::{self, Change, Kind};
 use crate::config::KnownSources;
@@ -260,13 +262,13 @@ fn check_recovery(log: &Log, gaps: Vec<Change>, mut report: impl FnMut(Change)) 
 
 /// Fails if a rotated segment is missing from the log. New records would reuse its offsets, and compaction would merge across it.
 fn check_not_rotated(backend: &dyn Backend, folder: &Path) -> Result<()> {
-    let report = match verify::single_file::rotated_segments(backend, folder) {
+    let report = match single_file::rotated_segments(backend, folder) {
         // The open creates a missing folder.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         report => report.map_err(kseg_log::Error::from)?,
     };
 
-    match report.findings.into_iter().find(|finding| finding.severity == verify::Severity::Error) {
+    match report.findings.into_iter().find(|finding| finding.severity == Severity::Error) {
         Some(finding) => Err(Error::invalid(&finding.path, finding.message)),
         None => Ok(()),
     }

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use kseg_io_backends::StdBackend;
-use kseg_log::repair::{Plan, Repair, Step, StepKind};
-use kseg_log::verify::{Severity, Verifier};
+use kseg_repair::{Plan, Repair, Severity, Step, StepKind, Verifier};
 
 use crate::changes::{print_plan, print_steps};
 use crate::config::{SourceArgs, newer_node};
@@ -133,7 +132,7 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
 }
 
 /// Counts the distinct offsets of `steps`. Both plans of a repair with a replay can name the same ones.
-fn count_offsets<'s>(steps: impl Iterator<Item = &'s kseg_log::repair::Step>) -> u64 {
+fn count_offsets<'s>(steps: impl Iterator<Item = &'s kseg_repair::Step>) -> u64 {
     // The path of a lost segment or folder may not exist.
     let is_file =
         |path: &Path| path.is_file() || path.extension().is_some_and(|extension| extension == "log");

@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use kseg_format::{Offset, Timestamp};
 use kseg_io_backends::internal::units::parse_duration;
-use kseg_log::repair::{Plan, StepKind, Trim};
 use kseg_log::runtime::{Clock, SystemClock};
+use kseg_repair::{Plan, StepKind, Trim};
 
 use crate::changes::print_plan;
 use crate::config::SourceArgs;

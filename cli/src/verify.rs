@@ -6,7 +6,7 @@ use std::path::Path;
 
 use kseg_io_backends::StdBackend;
 use kseg_log::config::ConfigSources;
-use kseg_log::verify::{Finding, Problem, Report, Severity, Verifier};
+use kseg_repair::{Finding, Problem, Report, Severity, Verifier};
 
 use crate::config::newer_node;
 use crate::error::Result;

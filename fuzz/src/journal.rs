@@ -15,10 +15,9 @@ use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{BatchOptions, Offset, Timestamp, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, IoError};
 use kseg_journal::{Event, Journal};
-use kseg_log::repair::Repair;
 use kseg_log::runtime::{ManualClock, ManualScheduler};
-use kseg_log::verify::Verifier;
 use kseg_log::{Log, LogConfig, LogDir, LogDirOptions};
+use kseg_repair::{Repair, Verifier};
 
 use crate::{Seeds, batches, files};
 

@@ -10,8 +10,8 @@ use kseg_format::{BatchOptions, LeaderEpoch, TopicPartition};
 use kseg_io_backends::Backend;
 use kseg_log::internal::store::StoreDir;
 use kseg_log::runtime::{ManualClock, ManualScheduler};
-use kseg_log::verify::Verifier;
 use kseg_log::{LogDir, LogDirOptions};
+use kseg_repair::Verifier;
 
 use crate::{Seeds, batches, files};
 

@@ -12,10 +12,9 @@ use kseg_format::{
     ProducerId, Sequence, Timestamp,
 };
 use kseg_io_backends::Backend;
-use kseg_log::repair::{Repair, StepKind};
 use kseg_log::runtime::{ManualClock, ManualScheduler};
-use kseg_log::verify::{Problem, Verifier};
 use kseg_log::{Isolation, Log, LogConfig, OpenOptions};
+use kseg_repair::{Problem, Repair, StepKind, Verifier};
 
 use crate::{Seeds, batches, files};
 

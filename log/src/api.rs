@@ -1,6 +1,6 @@
 //! The public modules that group exports by task. They define no items.
 //!
-//! `runtime`, `verify` and `repair` are public under their own names.
+//! `runtime` is public under its own name.
 
 pub mod append {
     //! Options and results of appends.
@@ -140,8 +140,8 @@ pub mod broker {
     };
     pub use crate::kafka::partition::observer::Observer;
     pub use crate::kafka::producer::{
-        BatchEffect, CompletedTransaction, EndMarker, ProducerBatch, ProducerEntry, ProducerState,
-        ProducerUpdate, SegmentPosition, SnapshotStore, TransactionRequest, TransactionStart,
-        TransactionVersion, VerificationGuard,
+        BatchEffect, CompletedTransaction, EndMarker, ProducerBatch, ProducerState, ProducerUpdate,
+        SegmentPosition, SnapshotStore, TransactionRequest, TransactionStart, TransactionVersion,
+        VerificationGuard,
     };
 }

@@ -339,7 +339,7 @@ pub enum Error {
         offset: Offset,
     },
     /// A store, or a log without replicas, lacks data that it must have. The error is repeated until the data is back, or until a
-    /// [`Repair`](crate::repair::Repair) has accepted the loss.
+    /// `kseg repair` has accepted the loss.
     #[error("{path}: {cause}")]
     #[non_exhaustive]
     Lost {

@@ -5,15 +5,15 @@
 use kseg_io_backends::internal::FileLimit;
 
 /// A checkpoint of offsets or of leader epochs. It has room for 230,000 partitions with the longest names.
-pub(crate) const CHECKPOINT: FileLimit = FileLimit::new(64 << 20, 32);
+pub const CHECKPOINT: FileLimit = FileLimit::new(64 << 20, 32);
 /// `kseg-topics.json`, `kseg-topics.changes` or `kseg-config.json`. It is ample for 100,000 topics.
-pub(crate) const TOPICS: FileLimit = FileLimit::new(64 << 20, 32);
+pub const TOPICS: FileLimit = FileLimit::new(64 << 20, 32);
 /// The settings of a lone log.
 pub(crate) const SETTINGS: FileLimit = FileLimit::new(1 << 20, 32);
 /// The manifest. It has room for ten million segments.
-pub(crate) const MANIFEST: FileLimit = FileLimit::new(512 << 20, 16);
+pub const MANIFEST: FileLimit = FileLimit::new(512 << 20, 16);
 /// A producer snapshot.
-pub(crate) const SNAPSHOT: FileLimit = FileLimit::new(i32::MAX as u64, 12);
+pub const SNAPSHOT: FileLimit = FileLimit::new(i32::MAX as u64, 12);
 /// The files that a segment swap replaces.
 pub(crate) const SWAP_LIST: FileLimit = FileLimit::new(16 << 20, 16);
 /// The resume points of format version 3.

@@ -3,14 +3,19 @@
 //! `kafka` and `embedded` write them, and `inspect` reads them without opening a log.
 
 pub(crate) mod chunk;
+#[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod config;
+#[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod manifest;
 pub(crate) mod offloaded;
 pub(crate) mod offset_checkpoint;
 pub(crate) mod parked;
 pub(crate) mod partition_metadata;
 pub(crate) mod segment_names;
+#[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod start_file;
+#[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod state;
 pub(crate) mod swap_list;
+#[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod unsynced_roll;

@@ -17,28 +17,98 @@ pub mod inspect {
     pub use crate::files::offloaded::Offloaded;
     pub use crate::inspect::read_only::cache::ReadCache;
     pub use crate::inspect::read_only::event::batch_event;
-    pub use crate::inspect::read_only::file::BufferedFile;
+    pub use crate::inspect::read_only::file::{BufferedFile, Result, field};
     pub use crate::inspect::read_only::growth::ValidEnd;
     pub use crate::inspect::read_only::hints::IndexEntry;
     pub use crate::inspect::read_only::image::{
         BACKUP_NOTICE, end_after_damage, find_batch, find_batch_in, gap_at_start, is_unfinished_backup,
         journal_version, judge_gap, layout, topic_id, valid_end,
     };
-    pub use crate::inspect::read_only::journal::Backlog;
-    pub use crate::inspect::read_only::journal::only_in_journal;
+    pub use crate::inspect::read_only::journal::{Backlog, only_in_journal};
     pub use crate::inspect::read_only::layout::{SegmentFile, is_redpanda_name};
     pub use crate::inspect::read_only::lone::{has_own_checkpoint, is_lone_log};
-    pub use crate::inspect::read_only::losses::Loss;
-    pub use crate::inspect::read_only::offloaded::offloaded_warning;
-    pub use crate::inspect::read_only::offloaded::{deleted_before, stored_deletion};
+    pub use crate::inspect::read_only::losses::{Loss, LossKind, is_claimed};
+    pub use crate::inspect::read_only::offloaded::{
+        deleted_before, offloaded_warning, stored_deletion, stored_log_start,
+    };
     pub use crate::inspect::read_only::reader::{locate, open_cached, open_copy, open_segment, segments};
     pub use crate::inspect::read_only::recut::split_last;
     pub use crate::inspect::read_only::runs::{BatchRuns, Run, memory_file};
+    pub use crate::inspect::read_only::scanner::resync::{Claims, span, width};
     pub use crate::inspect::read_only::scanner::{ScanError, Scanner, Step};
     pub use crate::inspect::read_only::search::LookupStep;
-    pub use crate::inspect::read_only::snapshot::FolderStamps;
-    pub use crate::inspect::read_only::snapshot::{DirSnapshot, DirState, Folder, FolderState};
+    pub use crate::inspect::read_only::snapshot::{
+        DirSnapshot, DirState, Folder, FolderStamps, FolderState, LOADS, Stamp, take_left_over,
+    };
     pub use crate::inspect::read_only::survey::{SegmentSummary, Survey, index_entries};
     pub use crate::inspect::read_only::tail::{JournalIndex, JournalView};
+    pub use crate::inspect::read_only::unfinished::{Progress, WriteOrder, pending_writer, progress};
+    pub use crate::inspect::rolling::is_rolling_log;
     pub use crate::kafka::config::folders::new_topics;
+
+    pub mod evidence {
+        pub use crate::inspect::read_only::evidence::{gapless_end, is_claimed_by_log};
+    }
+
+    pub mod gap {
+        pub use crate::inspect::gap::{Gap, GapStatus, Marks, is_local, is_uncompacted, judge_start};
+    }
+
+    pub mod gaps {
+        pub use crate::inspect::record_reader::gaps::is_loss;
+    }
+
+    pub mod journal {
+        pub use crate::inspect::read_only::journal::{
+            Coverage, Damage, Missing, PendingFile, Summary, locate, valid_end,
+        };
+    }
+
+    pub mod newest {
+        pub use crate::inspect::read_only::newest::{check_journal, check_partition};
+    }
+}
+
+/// The formats of small files.
+pub mod files {
+    pub use crate::files::config::saved::SavedConfig;
+    pub use crate::files::config::topics_file::{Topics, new_id};
+    pub use crate::files::manifest::{
+        Change, Manifest, ManifestWriter, PartitionClaim, SegmentClaim, Stored, TopicClaim,
+    };
+    pub use crate::files::offset_checkpoint::CHECKPOINTS;
+    pub use crate::files::partition_metadata::read_topic_id;
+    pub use crate::files::start_file::StartFile;
+    pub use crate::files::state::Checkpoint;
+    pub use crate::files::unsynced_roll::UnsyncedRoll;
+    pub use crate::kafka::config::has_broker_files;
+    pub use crate::kafka::leader_epoch::EPOCH_JUMP_MAX;
+    pub use crate::kafka::partition::needs::Needs;
+
+    pub mod file_limits {
+        pub use crate::file_limits::{CHECKPOINT, MANIFEST, SNAPSHOT, TOPICS};
+    }
+
+    pub mod folder_settings {
+        pub use crate::files::config::folder_settings::read;
+    }
+
+    pub mod parked {
+        pub use crate::files::parked::deliver;
+    }
+}
+
+/// The steps of recovery, and the access to open logs, that `kseg-repair` needs.
+pub mod repair {
+    pub use crate::embedded::dir::left_over::{LEFT_OVER, left_over_in, set_aside_left_over};
+    pub use crate::embedded::dir::offline_replay::OfflineReplay;
+    pub use crate::embedded::dir::repairer::{DamagedRange, RepairDir, Repairer, SegmentEnd};
+    pub use crate::embedded::dir::replay::is_io;
+    pub use crate::embedded::partition::repair::{RepairLock, RepairLog};
+    pub use crate::kafka::dir_shared::policy::{OnGap, space_for_repair};
+    pub use crate::kafka::partition::open::finish_folder;
+    pub use crate::kafka::partition::producer_replay::ProducerReplay;
+    pub use crate::kafka::partition::producer_tracking::marker_of;
+    pub use crate::kafka::producer::ProducerEntry;
+    pub use crate::sync::for_each;
 }

@@ -20,7 +20,7 @@
 //! | Spread partitions over several disks | [`LogManager`] |
 //! | Set the segment size, retention and other topic keys | [`LogConfig`] |
 //! | Recover after a crash | Any open does; [`Log::load_report`] says what changed |
-//! | Find and fix damage | [`verify::Verifier`] and [`repair::Repair`] |
+//! | Find and fix damage | The `kseg-repair` crate |
 //!
 //! The [modules](#modules) hold the supporting types, grouped by task. The `kseg-store` crate has a simpler API for
 //! applications.
@@ -63,12 +63,10 @@ pub mod internal;
 #[cfg(any(loom, doc))]
 pub mod model;
 mod own_files;
-pub mod repair;
 pub mod runtime;
 mod sync;
 #[cfg(test)]
 mod test_sample;
-pub mod verify;
 
 pub use api::{append, broker, cleanup, config, diagnostics, directory, read, record};
 pub use error::{Error, Result};

@@ -1,10 +1,10 @@
 //! The files that kseg adds to Kafka's, in one table. `docs/on-disk-format.md` describes their contents.
 //!
-//! A change that earlier releases could misread also needs a new format version in the manifest's header.
+//! A change that an earlier format version would misread also needs a new format version in the manifest's header.
 
 pub mod deletion_marker;
 mod murmur;
-pub(crate) mod removal_marker;
+pub mod removal_marker;
 
 pub use self::murmur::murmur2;
 
@@ -13,8 +13,10 @@ pub const POSITIONS_TOPIC: &str = "__kseg_positions";
 
 /// The folder that holds a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub enum Place {
+    /// A data directory.
     DataDir,
+    /// The folder of a partition.
     Partition,
 }
 
@@ -73,7 +75,7 @@ own_files! {
 }
 
 /// Returns whether `name` is in the table, or is a temporary or saved copy of such a file.
-pub(crate) fn contains(place: Place, name: &str) -> bool {
+pub fn contains(place: Place, name: &str) -> bool {
     TABLE.iter().filter(|entry| entry.2 == place).any(|(text, kind, _)| {
         match (name.strip_prefix(text), kind) {
             (None, _) => false,

@@ -13,7 +13,7 @@ pub(crate) use kseg_io_backends::internal::env::{
 
 /// Runs `work` on every item using up to `threads` threads, including the caller's. Uses fewer if spawning
 /// fails, or if `ulimit -n` leaves no room for their files.
-pub(crate) fn for_each<T: Sync>(threads: usize, items: &[T], work: impl Fn(&T) + Sync) {
+pub fn for_each<T: Sync>(threads: usize, items: &[T], work: impl Fn(&T) + Sync) {
     let next = AtomicUsize::new(0);
     let some = || {
         // Relaxed: the counter only hands out distinct indexes.

@@ -15,14 +15,14 @@
 #[doc = "[store/README]: crate"]
 #[doc = "[store/examples/ledger.rs]: #file 'store/examples/ledger.rs in the repository'"]
 #[doc = "[store/examples/outbox.rs]: #file 'store/examples/outbox.rs in the repository'"]
-#[doc = "[unattended]: #file 'log/src/repair/unattended.rs in the repository'"]
+#[doc = "[unattended]: #file 'repair/src/repair/unattended.rs in the repository'"]
 #[doc = include_str!("../guides/store-guide.md")]
 #[doc = "<style>.docblock a[href='#file'] { color: inherit; pointer-events: none } a[href='#file']::after { content: ' (' attr(title) ')' }</style>"]
 pub mod store_guide {}
 
 #[doc = "[archive-reference#damage-in-the-source]: #file 'docs/archive-reference.md in the repository'"]
 #[doc = "[cli#backup]: #file 'docs/cli.md in the repository'"]
-#[doc = "[manifest/writer]: #file 'log/src/formats/manifest/writer.rs in the repository'"]
+#[doc = "[manifest/writer]: #file 'log/src/files/manifest/writer.rs in the repository'"]
 #[doc = "[on-disk-format#manifest]: #file 'docs/on-disk-format.md in the repository'"]
 #[doc = "[on-disk-format#small-files]: #file 'docs/on-disk-format.md in the repository'"]
 #[doc = "[store-guide#back-up-and-restore]: crate::guides::store_guide#back-up-and-restore"]

@@ -67,9 +67,10 @@ const SLOW_STORE_TESTS: [&str; 8] = [
 ];
 
 /// The package, test program and filters of each suite that uses real files.
-const SUITES: [(&str, &str, &[&str]); 5] = [
+const SUITES: [(&str, &str, &[&str]); 6] = [
     ("log", "it", &[]),
     ("log", "scale", &[]),
+    ("repair", "it", &[]),
     ("cleaner", "memory", &[]),
     ("cleaner", "missing_codec", &[]),
     ("store", "it", STORE_TESTS),
@@ -136,7 +137,7 @@ pub(crate) fn test_all(seed: u64) -> Outcome {
 /// Runs every point of the sweeps on a simulated disk that imitates each backend with queued writes.
 pub(crate) fn sweep_all() -> Outcome {
     let mut failed = Vec::new();
-    for package in ["log", "cleaner", "store"] {
+    for package in ["log", "repair", "cleaner", "store"] {
         let program = TestProgram::build("nightly", package, "it")?;
         for backend in IMITATED {
             let mut tests = program.command(&[])?;

@@ -21,7 +21,8 @@ struct Shelf {
 
 const SHELVES: &[Shelf] = &[
     Shelf { folder: "io-backends", pages: &["custom-backends"] },
-    Shelf { folder: "log", pages: &["replication", "loom", "recovery", "repair", "topic-configuration"] },
+    Shelf { folder: "log", pages: &["replication", "loom", "recovery", "topic-configuration"] },
+    Shelf { folder: "repair", pages: &["repair"] },
     Shelf { folder: "cleaner", pages: &["compaction"] },
     Shelf { folder: "store", pages: &["store-guide", "lost-files", "moving-to-a-broker"] },
     Shelf { folder: "archive", pages: &["archive", "archive-reference"] },

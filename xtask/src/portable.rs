@@ -68,8 +68,15 @@ pub(crate) fn test_arm64(seed: u64) -> Outcome {
         cargo
     };
 
-    let mut lower =
-        cargo(&["kseg-format", "kseg-index", "kseg-journal", "kseg-segment", "kseg-log", "kseg-cleaner"]);
+    let mut lower = cargo(&[
+        "kseg-format",
+        "kseg-index",
+        "kseg-journal",
+        "kseg-segment",
+        "kseg-log",
+        "kseg-repair",
+        "kseg-cleaner",
+    ]);
     let lower = shell::run(lower.args(NOT_EMULATED.iter().flat_map(|test| ["--skip", test])));
     lower.and(shell::run(cargo(&["kseg-store"]).args(EMULATED_STORE_TESTS)))
 }

@@ -11,9 +11,8 @@ use std::sync::Arc;
 use kseg_io_backends::{Backend, Kind, Loss, PowerLoss};
 use kseg_log::LogDir;
 use kseg_log::directory::DirContents;
-use kseg_log::repair::StepKind;
-use kseg_log::repair::unattended::repair_store;
-use kseg_log::verify::Verifier;
+use kseg_repair::internal::unattended::repair_store;
+use kseg_repair::{StepKind, Verifier};
 
 use crate::test_sample::points;
 

@@ -13,6 +13,7 @@ pub(crate) const LIBRARIES: &[&str] = &[
     "kseg-journal",
     "kseg-segment",
     "kseg-log",
+    "kseg-repair",
     "kseg-cleaner",
     "kseg-store",
     "kseg-archive",

@@ -12,8 +12,8 @@ use kseg_io_backends::{Held, IoError, Kind, Op, OpenHow, StdBackend, write_all};
 use kseg_log::directory::{CLUSTER_METADATA_TOPIC, LoadOptions};
 use kseg_log::internal::inspect::Offloaded;
 use kseg_log::internal::own_files::UNFINISHED_COPY;
-use kseg_log::repair::Repair;
 use kseg_log::{LogDir, LogDirOptions};
+use kseg_repair::Repair;
 use kseg_store::internal::{
     ID_FILE, RESTORE_STAGING, Readers, create_marked, move_entry, positions_file, topics_file, write_notice,
 };

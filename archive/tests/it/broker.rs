@@ -13,7 +13,7 @@ use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{BatchOptions, LeaderEpoch, Offset, RecordBatchBuilder, Timestamp};
 use kseg_io_backends::internal::env;
 use kseg_io_backends::{Backend, StdBackend};
-use kseg_log::verify::Verifier;
+use kseg_repair::Verifier;
 
 use crate::fixture::{Fixture, files};
 use crate::scratch::scratch;

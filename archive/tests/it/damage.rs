@@ -9,8 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_io_backends::StdBackend;
-use kseg_log::repair::{Repair, StepKind};
-use kseg_log::verify::Verifier;
+use kseg_repair::{Repair, StepKind, Verifier};
 use kseg_store::{Reader, Store};
 
 use self::Action::{Backup, Open, Push};

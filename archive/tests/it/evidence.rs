@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kseg_archive::Error;
 use kseg_io_backends::StdBackend;
-use kseg_log::repair::Repair;
+use kseg_repair::Repair;
 use kseg_store::{Record, Store, TopicConfig};
 
 use crate::fixture::{Fixture, partition, time};

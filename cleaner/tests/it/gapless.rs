@@ -10,8 +10,8 @@ use kseg_format::{
     RecordBatchBuilder, Sequence, Timestamp,
 };
 use kseg_io_backends::{Backend, Loss, PowerLoss};
-use kseg_log::verify::Verifier;
 use kseg_log::{Error, Isolation, Log, LogConfig, OpenOptions, Result};
+use kseg_repair::Verifier;
 
 const DIR: &str = "/data/t-0";
 const SEGMENT: &str = "/data/t-0/00000000000000000000.log";

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use kseg_log::config::NodeAssignment;
 use kseg_log::directory::{DirKind, parse_dir_name};
-use kseg_log::verify::Problem;
+use kseg_repair::Problem;
 
 use super::identity::Ensemble;
 use super::quorum;

@@ -10,7 +10,8 @@ use kseg_io_backends::{IoError, StdBackend};
 use kseg_log::directory::DirKind;
 use kseg_log::internal::inspect::Offloaded;
 use kseg_log::read::ReadWarning;
-use kseg_log::verify::{self, Problem, Verifier};
+use kseg_repair::internal::single_file;
+use kseg_repair::{Problem, Verifier};
 use kseg_segment::FileKind;
 
 use super::identity::restore_identity;
@@ -161,7 +162,7 @@ fn sample(
     let mut files: Vec<_> = names.map(|name| target.path().join(name)).collect();
     let mut segments = Vec::new();
     for folder in &folders {
-        damage.add(folder.path(), verify::single_file::rotated_segments(&StdBackend::new(), folder.path()));
+        damage.add(folder.path(), single_file::rotated_segments(&StdBackend::new(), folder.path()));
         files.extend(PARTITION_FILES.map(|name| folder.path().join(name)));
         files.push(folder.path().join("kseg-journal-pending"));
         files.extend(folder.latest_snapshot.map(|offset| folder.file(offset, FileKind::Snapshot)));
@@ -230,14 +231,14 @@ impl Damage {
         }
     }
 
-    fn add(&mut self, path: &Path, result: Result<verify::Report, IoError>) {
+    fn add(&mut self, path: &Path, result: Result<kseg_repair::Report, IoError>) {
         let found = match result {
             Ok(found) => found,
             // A running broker deleted it.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return,
             Err(error) => return self.push(path, Kind::Unreadable, error.to_string()),
         };
-        let is_error = |finding: &verify::Finding| finding.severity == verify::Severity::Error;
+        let is_error = |finding: &kseg_repair::Finding| finding.severity == kseg_repair::Severity::Error;
         if found.errors > 0 && !found.findings.iter().any(is_error) {
             self.push(path, Kind::CorruptLog, format!("{} errors exceed the verifier's list", found.errors));
         }
@@ -305,7 +306,7 @@ impl Damage {
 }
 
 /// Describes a finding about the file or folder `name`.
-fn example(finding: &verify::Finding, name: String) -> Example {
+fn example(finding: &kseg_repair::Finding, name: String) -> Example {
     let mut place = String::new();
     place.extend(finding.bytes.iter().map(|bytes| format!(" at position {}", bytes.start)));
     place.extend(finding.line.map(|number| format!(" at line {number}")));
@@ -330,7 +331,7 @@ fn repair_command(path: &Path, survey: Option<&Survey<'_>>) -> String {
     }
 }
 
-fn is_missing_folder(finding: &verify::Finding) -> bool {
+fn is_missing_folder(finding: &kseg_repair::Finding) -> bool {
     target::Partition::at(&finding.path).id.is_some() && !finding.path.exists()
 }
 

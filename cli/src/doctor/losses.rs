@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_io_backends::StdBackend;
-use kseg_log::repair::{Repair, Step, StepKind};
+use kseg_repair::{Repair, Step, StepKind};
 
 use super::report::{Kind, Report, Severity, quote};
 use super::survey::Survey;

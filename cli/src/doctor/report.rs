@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use kseg_log::verify::Problem;
+use kseg_repair::Problem;
 use serde_json::json;
 
 use crate::ui::{self, Tone};

@@ -10,7 +10,7 @@ use kseg_format::metadata_files::{CleanShutdown, MetaProperties, PartitionMetada
 use kseg_format::producer_snapshot::SnapshotEntry;
 use kseg_format::{Offset, Timestamp};
 use kseg_io_backends::StdBackend;
-use kseg_log::verify::{self, single_file};
+use kseg_repair::internal::single_file;
 
 use super::report::{Field, Report};
 use crate::error::{Error, Result};
@@ -48,7 +48,7 @@ impl MetadataFile {
 pub(super) fn dump(path: &Path, kind: MetadataFile, report: &mut Report) -> Result<()> {
     let (mut file, len) = open(path)?;
     report.heading(path, None, len)?;
-    let (backend, mut found) = (&StdBackend::new(), verify::Report::default());
+    let (backend, mut found) = (&StdBackend::new(), kseg_repair::Report::default());
     match kind {
         MetadataFile::LeaderEpochs => {
             let entries = single_file::epoch_entries(backend, path, &mut found);
@@ -111,7 +111,7 @@ pub(super) fn dump(path: &Path, kind: MetadataFile, report: &mut Report) -> Resu
 pub(super) fn dump_snapshot(path: &Path, end: Option<Offset>, report: &mut Report) -> Result<()> {
     let (mut file, len) = open(path)?;
     report.named(path, end, len)?;
-    let (end, mut found) = (end.unwrap_or(Offset::new(i64::MAX)), verify::Report::default());
+    let (end, mut found) = (end.unwrap_or(Offset::new(i64::MAX)), kseg_repair::Report::default());
     let producers = single_file::producers(path, file.bytes(0, len as usize)?, end, &mut found);
     single_file::mark_newer(&StdBackend::new(), &mut found, &|| false);
     report.queue(found.findings);

@@ -16,7 +16,7 @@ use clap::{Args, ValueEnum};
 use kseg_format::Offset;
 use kseg_format::internal_topics::InternalTopic;
 use kseg_io_backends::StdBackend;
-use kseg_log::verify::{Problem, Severity, Verifier};
+use kseg_repair::{Problem, Severity, Verifier};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use crate::error::{Error, Result};

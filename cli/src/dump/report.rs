@@ -10,7 +10,8 @@ use kseg_format::{
     Batch, BatchHeader, ControlKey, ControlType, EndTransactionMarker, LeaderEpoch, Offset, ProducerEpoch,
     ProducerId, Record, Sequence, Timestamp, TimestampType,
 };
-use kseg_log::verify::{Finding, Problem, Severity, single_file};
+use kseg_repair::internal::single_file;
+use kseg_repair::{Finding, Problem, Severity};
 
 use crate::compat::Json;
 use crate::error::{Error, InvalidData, Result, undecoded};

@@ -5,8 +5,9 @@ use std::path::Path;
 use kseg_format::Offset;
 use kseg_format::transaction_index::AbortedTransaction;
 use kseg_io_backends::StdBackend;
-use kseg_log::verify::Problem;
-use kseg_log::verify::single_file::{self, IndexCheck, Part};
+use kseg_repair::Problem;
+use kseg_repair::internal::single_file;
+use kseg_repair::internal::single_file::{IndexCheck, Part};
 use kseg_segment::FileKind;
 
 use super::report::{Field, Report};

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use kseg_format::{Offset, testing};
 use kseg_io_backends::StdBackend;
-use kseg_log::verify::{Problem, Report, Verifier};
+use kseg_repair::{Problem, Report, Verifier};
 
 use crate::fixture::{Fixture, assert_has};
 use crate::sample::some;

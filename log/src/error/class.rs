@@ -137,7 +137,7 @@ fn of_io(error: &IoError) -> ErrorClass {
 
 impl Error {
     /// Returns whether stored data is damaged or missing.
-    pub(crate) fn is_damage(&self) -> bool {
+    pub fn is_damage(&self) -> bool {
         ErrorClass::of(self) == ErrorClass::Corrupt
     }
 

@@ -24,9 +24,9 @@ use kseg_journal::Mark;
 
 pub use self::copy::CopyManifest;
 pub(crate) use self::cursor::ManifestCursor;
-pub(crate) use self::read::Stored;
+pub use self::read::Stored;
 pub use self::read::check_version;
-pub(crate) use self::writer::ManifestWriter;
+pub use self::writer::ManifestWriter;
 use crate::files::config::topics_file::{Topic, Topics};
 use crate::runtime::random::random;
 
@@ -46,13 +46,13 @@ type Accepted = BTreeMap<TopicPartition, Vec<Range<Offset>>>;
 
 /// The contents of a manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Manifest {
+pub struct Manifest {
     /// Whether the directory is a store. Other directories keep only their resume points here.
-    pub(crate) is_store: bool,
-    pub(crate) topics: BTreeMap<String, TopicClaim>,
+    pub is_store: bool,
+    pub topics: BTreeMap<String, TopicClaim>,
     /// The checksum of `kseg-topics.json`, while it lacks changes that only `kseg-topics.changes` has.
     pub(crate) outdated_topics: Option<u32>,
-    pub(crate) partitions: BTreeMap<TopicPartition, PartitionClaim>,
+    pub partitions: BTreeMap<TopicPartition, PartitionClaim>,
     /// The partitions that failed to open, with the end of the journalled records that wait for them, or 0. Their claims
     /// outlast other writers.
     pub(crate) unresolved: BTreeMap<TopicPartition, Offset>,
@@ -63,7 +63,7 @@ pub(crate) struct Manifest {
     /// The offsets whose loss a repair or a replay has accepted, by their ends. A backup that still has them must keep them.
     pub(crate) accepted: Accepted,
     /// The ids of the latest deleted topics, oldest first.
-    pub(crate) deleted: VecDeque<Uuid>,
+    pub deleted: VecDeque<Uuid>,
     /// A counter of deleted topics.
     pub(crate) deletions: u64,
     /// The encoded table of resume points.
@@ -72,14 +72,14 @@ pub(crate) struct Manifest {
 
 /// The claim about a topic's entry in `kseg-topics.json`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum TopicClaim {
+pub enum TopicClaim {
     Exact(Topic),
     /// The topic with this id existed, and may have been changed or deleted since.
     Unknown(Uuid),
 }
 
 impl TopicClaim {
-    pub(crate) fn id(&self) -> Uuid {
+    pub fn id(&self) -> Uuid {
         match self {
             TopicClaim::Exact(topic) => topic.id,
             TopicClaim::Unknown(id) => *id,
@@ -89,16 +89,16 @@ impl TopicClaim {
 
 /// The claim about a partition's folder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PartitionClaim {
+pub struct PartitionClaim {
     /// The log start offset and the end of the durable records in the segments.
-    pub(crate) offsets: Range<Offset>,
+    pub offsets: Range<Offset>,
     /// The segments with such records, in order. `None` if the claim comes from Kafka's checkpoints.
-    pub(crate) segments: Option<Vec<SegmentClaim>>,
+    pub segments: Option<Vec<SegmentClaim>>,
 }
 
 impl PartitionClaim {
     /// Claims `offsets` in the segments with these base offsets and sizes.
-    pub(crate) fn of_files(offsets: Range<Offset>, files: &[(Offset, u64)]) -> PartitionClaim {
+    pub fn of_files(offsets: Range<Offset>, files: &[(Offset, u64)]) -> PartitionClaim {
         let mut segments = Vec::new();
         for (index, &(base, size)) in files.iter().enumerate() {
             let end = files.get(index + 1).map_or(offsets.end, |next| next.0.min(offsets.end));
@@ -112,16 +112,16 @@ impl PartitionClaim {
 
 /// The claim about a `.log` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SegmentClaim {
+pub struct SegmentClaim {
     /// The base offset, and the next one or the durable end.
-    pub(crate) offsets: Range<Offset>,
+    pub offsets: Range<Offset>,
     /// The size of the batches, including any after the durable end. A file of this size need not be read.
-    pub(crate) size: u64,
+    pub size: u64,
 }
 
 /// A change of the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
+pub enum Change {
     MarkStore,
     Topic(String, TopicClaim),
     /// Removes a topic with its partitions, and remembers its id.
@@ -260,7 +260,7 @@ impl Manifest {
     }
 
     /// Returns the offsets of a partition that only the journal is known to have had.
-    pub(crate) fn journalled_offsets(&self, partition: &TopicPartition) -> Option<Range<Offset>> {
+    pub fn journalled_offsets(&self, partition: &TopicPartition) -> Option<Range<Offset>> {
         let durable = self.partitions.get(partition).map_or(Offset::ZERO, |claim| claim.offsets.end);
         Some(durable..*self.journalled.get(partition)?)
     }

@@ -15,7 +15,7 @@ use crate::error::{Result, refuse_newer};
 use crate::file_limits;
 
 /// Kafka's checkpoints of offsets.
-pub(crate) const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
+pub const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
 
 /// The free space below which a disk counts as full.
 const SPACE_MIN: u64 = 16 << 20;

@@ -15,12 +15,7 @@ pub(crate) fn path(root: &Path, id: Uuid, index: i32) -> PathBuf {
 }
 
 /// Moves the file, if there is one, into the partition's folder.
-pub(crate) fn deliver(
-    backend: &dyn Backend,
-    root: &Path,
-    partition: &TopicPartition,
-    id: Uuid,
-) -> Result<()> {
+pub fn deliver(backend: &dyn Backend, root: &Path, partition: &TopicPartition, id: Uuid) -> Result<()> {
     let names = backend.names();
     let parked = path(root, id, partition.partition);
     let Some(chunks) = names.read(&parked, PENDING_SIZE_MAX)? else { return Ok(()) };

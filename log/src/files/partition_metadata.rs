@@ -9,7 +9,7 @@ use kseg_io_backends::Backend;
 use crate::error::Result;
 
 /// Reads the topic id in a partition's folder. Returns `None` if it is missing or malformed.
-pub(crate) fn read_topic_id(backend: &dyn Backend, folder: &Path) -> Result<Option<Uuid>> {
+pub fn read_topic_id(backend: &dyn Backend, folder: &Path) -> Result<Option<Uuid>> {
     let bytes = backend.names().read(&folder.join(PartitionMetadata::FILE_NAME), 64 << 10)?;
     Ok(bytes
         .and_then(|bytes| Some(PartitionMetadata::parse(&bytes).ok()?.topic_id))

@@ -15,7 +15,7 @@ use crate::sync::Mutex;
 const LINE_BYTES: usize = 30;
 
 #[derive(Debug)]
-pub(crate) struct StartFile {
+pub struct StartFile {
     /// Held during a write.
     pub(crate) stored: Mutex<Stored>,
     /// Whether the file existed and had no invalid line when it was read.
@@ -30,7 +30,7 @@ pub(crate) struct Stored {
 }
 
 impl StartFile {
-    pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<StartFile> {
+    pub fn read(backend: &dyn Backend, dir: &Path) -> Result<StartFile> {
         let bytes = backend.names().read(&dir.join(LOG_START), 4096)?.unwrap_or_default();
         let lines = [0, LINE_BYTES].map(|at| parse(bytes.get(at..at + LINE_BYTES)?));
         let was_valid = bytes.len() == 2 * LINE_BYTES
@@ -42,12 +42,12 @@ impl StartFile {
     }
 
     /// Durably stores `start` for the closed log in `dir`.
-    pub(crate) fn create(backend: &dyn Backend, dir: &Path, start: Offset) -> Result<()> {
+    pub fn create(backend: &dyn Backend, dir: &Path, start: Offset) -> Result<()> {
         let lines = [Some(start), None];
         Ok(backend.names().replace(&dir.join(LOG_START), lines.map(print).concat().as_bytes())?)
     }
 
-    pub(crate) fn offset(&self) -> Option<Offset> {
+    pub fn offset(&self) -> Option<Offset> {
         self.stored.lock().offset()
     }
 }

@@ -30,13 +30,13 @@ use crate::own_files;
 
 /// The contents of the checkpoint file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Checkpoint {
+pub struct Checkpoint {
     pub(crate) log_start: Offset,
     /// The durable end. It may lag, but never passes a record that is not durable.
     pub(crate) recovery_point: Offset,
     pub(crate) high_watermark: Offset,
     /// The offset from which each segment reaches the next one. `None` unless the last writer protected its durable records.
-    pub(crate) complete_from: Option<Offset>,
+    pub complete_from: Option<Offset>,
     /// The base offset and size of the last segment at a clean close. They reveal later writes by other programs.
     pub(crate) closed_at: Option<(Offset, u64)>,
 }
@@ -63,29 +63,29 @@ impl Checkpoint {
         closed_at: None,
     };
 
-    pub(crate) fn recovery_point(&self) -> Offset {
+    pub fn recovery_point(&self) -> Offset {
         self.recovery_point
     }
 
     /// Returns the log end offset, if the log was closed cleanly and has not been opened since.
-    pub(crate) fn closed_end(&self) -> Option<Offset> {
+    pub fn closed_end(&self) -> Option<Offset> {
         self.closed_at.map(|_| self.recovery_point)
     }
 
     /// Returns whether the log was closed with a last segment of this `base` offset and `size`.
-    pub(crate) fn is_closed_at(&self, base: Offset, size: u64) -> bool {
+    pub fn is_closed_at(&self, base: Offset, size: u64) -> bool {
         self.closed_at == Some((base, size))
     }
 
     /// Returns the file's contents for a log that another call than its open has changed, and that now ends at `end`.
-    pub(crate) fn changed_to(&self, end: Offset) -> Vec<u8> {
+    pub fn changed_to(&self, end: Offset) -> Vec<u8> {
         let [log_start, recovery_point, high_watermark] =
             [self.log_start, self.recovery_point, self.high_watermark].map(|offset| offset.min(end));
         let changed = Checkpoint { log_start, recovery_point, high_watermark, ..Checkpoint::EMPTY };
         SlotFile::encode(changed.print().as_bytes())
     }
 
-    pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<Checkpoint>> {
+    pub fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<Checkpoint>> {
         let path = dir.join(own_files::STATE);
         let text = match SlotFile::read(backend.names(), &path)? {
             Slots::Missing => return Ok(None),
@@ -99,7 +99,7 @@ impl Checkpoint {
     }
 
     /// Works like [`read`](Self::read), but drops the claim about the segments if Kafka may have changed them.
-    pub(crate) fn read_current(backend: &dyn Backend, dir: &Path) -> Result<Option<Checkpoint>> {
+    pub fn read_current(backend: &dyn Backend, dir: &Path) -> Result<Option<Checkpoint>> {
         let Some(mut stored) = Checkpoint::read(backend, dir)? else { return Ok(None) };
         if stored.complete_from.is_some() {
             let last_segment = files_of(backend, dir, FileKind::Log)?.pop();
@@ -128,7 +128,7 @@ impl Checkpoint {
     }
 
     /// Returns the first offset that the segments must have, if that is known.
-    pub(crate) fn claimed_start(&self) -> Option<Offset> {
+    pub fn claimed_start(&self) -> Option<Offset> {
         self.complete_from.map(|offset| offset.max(self.log_start))
     }
 

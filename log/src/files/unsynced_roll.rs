@@ -6,17 +6,17 @@ use crate::own_files::UNSYNCED_PREFIX;
 
 /// A sealed segment that awaits its sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct UnsyncedRoll {
-    pub(crate) base: Offset,
-    pub(crate) size: u64,
+pub struct UnsyncedRoll {
+    pub base: Offset,
+    pub size: u64,
 }
 
 impl UnsyncedRoll {
-    pub(crate) fn file_name(self) -> String {
+    pub fn file_name(self) -> String {
         format!("{UNSYNCED_PREFIX}{:020}.{}", self.base.get(), self.size)
     }
 
-    pub(crate) fn parse(name: &str) -> Option<UnsyncedRoll> {
+    pub fn parse(name: &str) -> Option<UnsyncedRoll> {
         let (base, size) = name.strip_prefix(UNSYNCED_PREFIX)?.split_once('.')?;
         Some(UnsyncedRoll { base: Offset::new(base.parse().ok()?), size: size.parse().ok()? })
     }

@@ -38,7 +38,7 @@ const RECORD_MAX: usize = 64 << 20;
 
 /// The result of the rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum GapStatus {
+pub enum GapStatus {
     /// Compaction, retention or tiered storage accounts for the gap.
     Explained,
     /// The files do not show whether records were lost.
@@ -49,28 +49,24 @@ pub(crate) enum GapStatus {
 
 /// Offsets that no batch covers, and the evidence from the directory listing and the checkpoints.
 #[derive(Debug, Default)]
-pub(crate) struct Gap {
-    pub(crate) offsets: Range<Offset>,
+pub struct Gap {
+    pub offsets: Range<Offset>,
     /// The base offset of the segment in which the gap starts, or `None` before the first segment.
-    pub(crate) segment: Option<Offset>,
-    pub(crate) log_start: Offset,
+    pub segment: Option<Offset>,
+    pub log_start: Offset,
     /// Whether an index, snapshot or checkpoint proves that the offsets were not removed on purpose.
-    pub(crate) referenced: bool,
+    pub referenced: bool,
     /// The partition's entry in the cleaner checkpoint.
-    pub(crate) cleaned: Option<Offset>,
+    pub cleaned: Option<Offset>,
     /// The first segment that is being deleted or replaced, from `segment` or else from the start of the gap.
-    pub(crate) retired: Option<Offset>,
+    pub retired: Option<Offset>,
     /// The result of [`judge_start`], for a gap before the first segment.
-    pub(crate) by_log_start: Option<GapStatus>,
+    pub by_log_start: Option<GapStatus>,
 }
 
 impl Gap {
     /// Judges the gap. The two functions supply evidence that is costly to read, and are called only if it matters.
-    pub(crate) fn judge(
-        &self,
-        marks: impl FnOnce() -> Marks,
-        uncompacted: impl FnOnce() -> bool,
-    ) -> GapStatus {
+    pub fn judge(&self, marks: impl FnOnce() -> Marks, uncompacted: impl FnOnce() -> bool) -> GapStatus {
         let Range { start, end } = self.offsets;
         if self.referenced {
             return GapStatus::Lost("other files refer to them");
@@ -104,7 +100,7 @@ impl Gap {
 
 /// The marks of compaction in the batches around a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Marks {
+pub enum Marks {
     None,
     /// A segment before the gap starts with a record without a key, which compaction would have removed.
     Keyless,
@@ -116,7 +112,7 @@ pub(crate) enum Marks {
 
 impl Marks {
     /// Samples up to three segments. `segment_of` returns the last segment that starts at or before an offset.
-    pub(crate) fn read(
+    pub fn read(
         backend: &dyn Backend,
         gap: &Range<Offset>,
         segment_of: impl Fn(Offset) -> Option<(Offset, PathBuf)>,
@@ -178,11 +174,7 @@ impl Sample {
 }
 
 /// Returns whether a partition is known not to be compacted. It is `checkpointed` if it has a recovery point.
-pub(crate) fn is_uncompacted(
-    config: Option<&ConfigResolver>,
-    id: &TopicPartition,
-    checkpointed: bool,
-) -> bool {
+pub fn is_uncompacted(config: Option<&ConfigResolver>, id: &TopicPartition, checkpointed: bool) -> bool {
     let is_known = |config: &ConfigResolver| {
         config.partition(id).get("cleanup.policy").is_some_and(|(policy, origin)| {
             // A log that is opened on its own may have had another policy before.
@@ -195,14 +187,14 @@ pub(crate) fn is_uncompacted(
 }
 
 /// Returns whether the configuration rules out that a partition has segments in remote storage.
-pub(crate) fn is_local(config: Option<&ConfigResolver>, id: &TopicPartition) -> bool {
+pub fn is_local(config: Option<&ConfigResolver>, id: &TopicPartition) -> bool {
     config.is_some_and(|config| !config.partition(id).effective().remote_storage_enable)
 }
 
 /// Judges the offsets between a broker's checkpointed log `start` and the `first` segment.
 ///
 /// A broker checkpoints such a start only for a tiered partition. Before a clean shutdown, it can also lag behind retention.
-pub(crate) fn judge_start(
+pub fn judge_start(
     backend: &dyn Backend,
     data_dir: &Path,
     start: Option<Offset>,

@@ -6,6 +6,7 @@ pub(crate) mod cache;
 mod cursor;
 pub(crate) mod event;
 pub(crate) mod evidence;
+#[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod file;
 mod gaps;
 pub(crate) mod growth;
@@ -13,22 +14,28 @@ pub(crate) mod hints;
 mod history;
 pub(crate) mod image;
 mod intact;
+#[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod journal;
 pub(crate) mod layout;
 pub(crate) mod lone;
+#[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod losses;
 pub(crate) mod newest;
+#[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod offloaded;
 pub(crate) mod partition;
 pub(crate) mod reader;
 pub(crate) mod recut;
 pub(crate) mod remains;
 pub(crate) mod runs;
+#[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod scanner;
 pub(crate) mod search;
+#[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod snapshot;
 pub(crate) mod survey;
 pub(crate) mod tail;
+#[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod unfinished;
 
 pub use event::{ReadError, ReadEvent, ReadWarning};

@@ -9,7 +9,7 @@ use kseg_io_backends::Backend;
 use crate::own_files::{ROLLING_CHECKPOINT, STATE, TOPICS};
 
 /// Returns whether `dir` has no state of a partition, and is outside a data directory or has the checkpoint of such a log.
-pub(crate) fn is_rolling_log(backend: &dyn Backend, dir: &Path) -> bool {
+pub fn is_rolling_log(backend: &dyn Backend, dir: &Path) -> bool {
     let lacks = |path: PathBuf| matches!(backend.names().stat(&path), Ok(None));
     if ![LEADER_EPOCHS, PartitionMetadata::FILE_NAME, STATE].into_iter().all(|name| lacks(dir.join(name))) {
         return false;

@@ -21,7 +21,8 @@ pub(crate) use resolved::pairs;
 pub use resolved::{ConfigOrigin, ResolvedConfig};
 pub use resolver::ConfigResolver;
 pub use sources::ConfigSources;
-pub(crate) use sources::{has_broker_files, is_broker_dir};
+pub use sources::has_broker_files;
+pub(crate) use sources::is_broker_dir;
 pub use value::{CleanupPolicy, CompressionType, ThrottledReplicas};
 
 use value::Value;

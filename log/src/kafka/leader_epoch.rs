@@ -10,7 +10,7 @@ use kseg_format::checkpoint::EpochEntry;
 use kseg_format::{LeaderEpoch, Offset};
 
 /// The largest number of leader elections that is believed to have happened without a checkpoint entry.
-pub(crate) const EPOCH_JUMP_MAX: i32 = 10_000;
+pub const EPOCH_JUMP_MAX: i32 = 10_000;
 
 /// The end of a leader epoch, used to find where two replicas diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -12,6 +12,6 @@ pub(crate) fn name(folder: &str, metadata: &[u8]) -> String {
 }
 
 /// Returns whether `file` marks a folder of this name, whatever its topic id.
-pub(crate) fn marks(file: &str, folder: &str) -> bool {
+pub fn marks(file: &str, folder: &str) -> bool {
     file.starts_with(PREFIX) && file.ends_with(&suffix(folder))
 }

@@ -12,9 +12,9 @@ use kseg_log::config::{ConfigOrigin, ConfigResolver, ConfigSources};
 use kseg_log::directory::{DirContents, parse_dir_name};
 use kseg_log::internal::inspect::{DirSnapshot, DirState, check_version};
 use kseg_log::internal::store::StoreDir;
-use kseg_log::repair::unattended::{Accept, open_store, repair_store_into};
 use kseg_log::runtime::{Scheduler, ThreadScheduler};
 use kseg_log::{LogConfig, LogDir, LogDirOptions};
+use kseg_repair::internal::unattended::{Accept, open_store, repair_store_into};
 
 use crate::handles::store::Shared;
 use crate::open::losses;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use kseg_log::internal::own_files::POSITIONS_TOPIC;
 use kseg_log::internal::store::{ErrorClass, StoreDir};
-use kseg_log::repair::unattended::{Extent, limit_saved_files, repair_unopened};
-use kseg_log::repair::{Step, StepKind};
 use kseg_log::{Log, TopicPartition};
+use kseg_repair::internal::unattended::{Extent, limit_saved_files, repair_unopened};
+use kseg_repair::{Step, StepKind};
 
 use super::catalog::Catalog;
 use super::positions::Snapshot;

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use kseg_log::internal::store::StoreDir;
-use kseg_log::repair::unattended::Extent;
 use kseg_log::{Offset, TopicPartition};
+use kseg_repair::internal::unattended::Extent;
 
 use crate::sync::block_on;
 use crate::topics::catalog::Catalog;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kseg_log::repair::unattended::Extent;
 use kseg_log::{Offset, TopicPartition};
+use kseg_repair::internal::unattended::Extent;
 
 use crate::error::{Error, Result};
 use crate::topics::catalog::Catalog;

@@ -39,9 +39,9 @@ use std::sync::{Arc, Weak};
 
 use kseg_cleaner::internal::Waiting;
 use kseg_log::internal::store::{Deletions, SHARED_BYTES_MAX, StoreLog};
-use kseg_log::repair::unattended::KnownDamage;
 use kseg_log::runtime::Scheduler;
 use kseg_log::{Log, Offset};
+use kseg_repair::internal::unattended::KnownDamage;
 
 use self::atomic::Atomic;
 pub(crate) use self::atomic::{Part, SIZE_MAX as TRANSACTION_BYTES_MAX};

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, Faulty, Loss, MemoryBackend, Overlay, PowerLoss};
-use kseg_log::verify::Verifier;
+use kseg_repair::Verifier;
 use kseg_store::{BackupReport, Durability, Partition, Record, Result, Store, StoreBuilder, TopicConfig};
 
 use crate::real_files;

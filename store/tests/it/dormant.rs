@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
-use kseg_log::verify::Verifier;
+use kseg_repair::Verifier;
 use kseg_store::{ErrorKind, Partition, Store, TopicConfig};
 
 use crate::sample::some;

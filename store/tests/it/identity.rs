@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use kseg_io_backends::internal::env;
 use kseg_io_backends::{Backend, Call, Loss, Moment, PowerLoss, Watched};
-use kseg_log::repair::{Repair, StepKind};
-use kseg_log::verify::{Problem, Verifier};
 use kseg_log::{BatchWriter, LogDir, LogDirOptions, Offset, TopicPartition};
+use kseg_repair::{Problem, Repair, StepKind, Verifier};
 use kseg_store::{Error, ErrorKind, Partition, Record, Store, TopicConfig};
 
 use crate::sample::size;

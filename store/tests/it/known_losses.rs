@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Kind, Loss, PowerLoss};
-use kseg_log::repair::unattended::repair_store;
-use kseg_log::verify::{Severity, Verifier};
+use kseg_repair::internal::unattended::repair_store;
+use kseg_repair::{Severity, Verifier};
 use kseg_store::{ErrorKind, Partition, Record, Store, TopicConfig};
 
 use crate::topics::{builder, first, offsets, open, with_fixed_schedule};

@@ -7,9 +7,8 @@ use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Batches, crc32c_append};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_log::config::{ConfigResolver, ConfigSources};
-use kseg_log::repair::{Repair, Trim};
-use kseg_log::verify::Verifier;
 use kseg_log::{Log, LogDir, LogDirOptions, Offset, TopicPartition};
+use kseg_repair::{Repair, Trim, Verifier};
 use kseg_store::{ErrorKind, Health, Record, Store, TopicConfig};
 
 use crate::read::{append, append_segments, open, small_segments};

@@ -58,7 +58,7 @@ fn truncation_is_reported_and_lowers_positions_permanently() {
     let file = fs::File::options().write(true).open(dir.path().join("t-0/00000000000000000000.log")).unwrap();
     file.set_len(file.metadata().unwrap().len() - 1).unwrap();
 
-    let mut repair = kseg_log::repair::Repair::new(real_files::backend());
+    let mut repair = kseg_repair::Repair::new(real_files::backend());
     repair.truncate = true;
     repair.plan(dir.path()).unwrap().apply().unwrap();
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, MemoryBackend};
-use kseg_log::repair::Repair;
+use kseg_repair::Repair;
 use kseg_store::{Record, TopicConfig};
 
 #[test]

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kseg_io_backends::{Backend, Call, Loss, Metered, PowerLoss};
-use kseg_log::verify::Verifier;
 use kseg_log::{LogDir, LogDirOptions, Offset, TopicPartition};
+use kseg_repair::Verifier;
 use kseg_store::{Durability, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use crate::journal::losses;

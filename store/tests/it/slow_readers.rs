@@ -7,7 +7,7 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
 use kseg_log::Log;
 use kseg_log::internal::inspect::DirSnapshot;
 use kseg_log::read::ReadError;
-use kseg_log::verify::{Finding, Problem, Severity, Verifier};
+use kseg_repair::{Finding, Problem, Severity, Verifier};
 use kseg_store::{ErrorKind, Record, Result, Store, TopicConfig};
 use parking_lot::Mutex;
 

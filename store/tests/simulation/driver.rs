@@ -10,7 +10,7 @@ use fastrand::Rng;
 use kseg_io_backends::internal::env;
 use kseg_io_backends::internal::env::simulation::block_on;
 use kseg_io_backends::internal::env::{JoinHandle, simulation};
-use kseg_log::repair::{Repair, StepKind};
+use kseg_repair::{Repair, StepKind};
 use kseg_store::{Error, ErrorKind, Store, TopicConfig};
 
 use crate::calls::{Caller, Program};

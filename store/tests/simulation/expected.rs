@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use kseg_io_backends::Call;
-use kseg_log::verify::{Problem, Severity};
+use kseg_repair::{Problem, Severity};
 
 use crate::damage::{Damage, Harm};
 use crate::host::Writer;

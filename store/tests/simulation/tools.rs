@@ -9,9 +9,8 @@ use fastrand::Rng;
 use kseg_io_backends::internal::env;
 use kseg_io_backends::internal::env::{JoinHandle, simulation};
 use kseg_io_backends::{Backend, IoError, Kind, Loss, PowerLoss};
-use kseg_log::repair::StepKind;
-use kseg_log::repair::unattended::repair_store;
-use kseg_log::verify::{Finding, Problem, Severity, Verifier};
+use kseg_repair::internal::unattended::repair_store;
+use kseg_repair::{Finding, Problem, Severity, StepKind, Verifier};
 use kseg_store::{Error, ErrorKind, ReadOnlyStore, Record, Store, StoreBuilder};
 
 use crate::coverage::RarePath;

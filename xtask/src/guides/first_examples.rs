@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::{shell, workspace};
 
 /// Each README, and the source of its first Rust block. The other crates include their README in their API documentation.
-const SOURCES: [(&str, &str); 8] = [
+const SOURCES: [(&str, &str); 9] = [
     ("README.md", "log/doctest/first_example.rs"),
     ("cleaner/README.md", "cleaner/doctest/first_example.rs"),
     ("format/README.md", "format/doctest/first_example.rs"),
@@ -13,6 +13,7 @@ const SOURCES: [(&str, &str); 8] = [
     ("io-backends/README.md", "io-backends/doctest/first_example.rs"),
     ("journal/README.md", "journal/examples/accounts.rs"),
     ("log/README.md", "log/doctest/first_example.rs"),
+    ("repair/README.md", "repair/doctest/first_example.rs"),
     ("segment/README.md", "segment/doctest/first_example.rs"),
 ];
 

@@ -24,6 +24,7 @@ const SECOND_RUN: &[(&str, &str)] = &[
     ("kseg-journal", "[-20, 20]"),
     ("kseg-segment", "0: started\n1: started"),
     ("kseg-log", "Some(b\"2 coffees\")\nSome(b\"2 coffees\")"),
+    ("kseg-repair", "the repair has 0 steps"),
     ("kseg-cleaner", "3 records became 1"),
     ("kseg-store", "offset 1 is on disk"),
     ("kseg-archive", "offset: 1"),

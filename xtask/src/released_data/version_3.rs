@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_io_backends::StdBackend;
-use kseg_log::repair::{Repair, StepKind};
+use kseg_repair::{Repair, StepKind};
 use kseg_store::Store;
 use tempfile::TempDir;
 

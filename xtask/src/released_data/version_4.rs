@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::Arc;
 
 use kseg_io_backends::StdBackend;
-use kseg_log::repair::{Repair, StepKind};
+use kseg_repair::{Repair, StepKind};
 use kseg_store::Store;
 use tempfile::TempDir;
 

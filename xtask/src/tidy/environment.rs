@@ -3,8 +3,15 @@
 use std::path::Path;
 
 /// The crates that run completely inside the environment.
-const STORAGE: &[&str] =
-    &["kseg-io-backends", "kseg-journal", "kseg-segment", "kseg-log", "kseg-cleaner", "kseg-store"];
+const STORAGE: &[&str] = &[
+    "kseg-io-backends",
+    "kseg-journal",
+    "kseg-segment",
+    "kseg-log",
+    "kseg-repair",
+    "kseg-cleaner",
+    "kseg-store",
+];
 
 /// The environment itself.
 const ENVIRONMENT: &[&str] = &["io-backends/src/sync"];

@@ -25,10 +25,17 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("kseg-segment", &["kseg-index", "kseg-format", "kseg-io-backends"]),
     ("kseg-journal", &["kseg-io-backends"]),
     ("kseg-log", &["kseg-journal", "kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"]),
-    ("kseg-cleaner", &["kseg-log", "kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"]),
-    ("kseg-store", &["kseg-cleaner", "kseg-log", "kseg-format", "kseg-io-backends"]),
+    (
+        "kseg-repair",
+        &["kseg-log", "kseg-journal", "kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"],
+    ),
+    (
+        "kseg-cleaner",
+        &["kseg-repair", "kseg-log", "kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"],
+    ),
+    ("kseg-store", &["kseg-cleaner", "kseg-repair", "kseg-log", "kseg-format", "kseg-io-backends"]),
     ("kseg-forward", &["kseg-store", "kseg-format", "kseg-io-backends"]),
-    ("kseg-archive", &["kseg-store", "kseg-log", "kseg-format", "kseg-io-backends"]),
+    ("kseg-archive", &["kseg-store", "kseg-repair", "kseg-log", "kseg-format", "kseg-io-backends"]),
 ];
 
 /// The only storage crate that may contain unsafe code.

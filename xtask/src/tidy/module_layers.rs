@@ -16,11 +16,12 @@ use self::parts::Parts;
 const ORDERS: &[(&str, &str)] = &[
     (
         "log/src",
-        "guides, internal > api, repair > verify > everyday, manager, model, store_api > dir > record_reader, commit \
+        "guides, internal > api > everyday, manager, model, store_api > dir > record_reader, commit \
          > journal > partition > dir_shared > read_only > gap, rolling, chunk, state, parked > manifest, space_needs \
          > producer, leader_epoch, config > offset_checkpoint, offloaded, partition_metadata, segment_names, start_file, swap_list, unsynced_roll \
          > topic_name, own_files, file_limits > runtime > error > sync",
     ),
+    ("repair/src", "guides, internal > repair > verify > sync"),
     (
         "store/src",
         "guides > internal, testing > open > backup > read > handles > upkeep > topics > write > space > tasks, convert, recent > error > sync",

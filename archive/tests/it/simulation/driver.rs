@@ -7,7 +7,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use kseg_io_backends::internal::env;
 use kseg_io_backends::{Faulty, Loss, PowerLoss};
-use kseg_log::verify::{Problem, Verifier};
+use kseg_repair::{Problem, Verifier};
 use kseg_store::{Durability, Record, Result, Store};
 
 use super::oracle::{KEYS, Point, Snapshot};

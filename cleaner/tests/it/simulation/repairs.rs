@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use kseg_format::{Batches, Offset};
 use kseg_io_backends::{Backend, Loss, PowerLoss};
-use kseg_log::repair::Repair;
+use kseg_repair::Repair;
 
 use super::model::{Record, read};
 use super::{Kind, Life, below};

@@ -18,10 +18,10 @@ use crate::own_files::LOG_START;
 use crate::runtime::random::unique;
 
 /// The reason that is reported for each such file.
-pub(crate) const LEFT_OVER: &str = "it remains from an earlier copy of the store";
+pub const LEFT_OVER: &str = "it remains from an earlier copy of the store";
 
 /// Sets aside the shared files and the folders of an earlier copy, and returns whether `snapshot` is outdated.
-pub(crate) fn set_aside_left_over(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<bool> {
+pub fn set_aside_left_over(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<bool> {
     let is_copy = snapshot.state() == DirState::CopyOverOpen;
     if !snapshot.may_have_left_over_starts() {
         return Ok(false);
@@ -68,7 +68,7 @@ fn set_aside_segment(backend: &dyn Backend, folder: &Path, base: Offset) -> Resu
 }
 
 /// Returns the files of an earlier copy in the `folder` of a closed store.
-pub(crate) fn left_over_in(
+pub fn left_over_in(
     backend: &dyn Backend,
     folder: &Path,
     claim: Option<&PartitionClaim>,

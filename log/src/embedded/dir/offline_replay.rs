@@ -25,10 +25,11 @@ struct HeldByCaller;
 impl Held for HeldByCaller {}
 
 /// A data directory that the caller has locked. Unlike a [`LogDir`], it renames and deletes no folder and keeps `.lock`.
-pub(crate) struct OfflineReplay(DirInner);
+pub struct OfflineReplay(DirInner);
 
 impl OfflineReplay {
-    pub(crate) fn open(
+    /// Reads the directory at `path`, and removes its clean shutdown marker.
+    pub fn open(
         backend: Arc<dyn Backend>,
         path: &Path,
         sources: &ConfigSources,
@@ -52,18 +53,24 @@ impl OfflineReplay {
     }
 
     /// Replays the journal and removes it. The `deferred` partitions get a pending file instead.
-    pub(crate) fn journal(&self, deferred: &BTreeSet<TopicPartition>) -> Result<Losses> {
+    pub fn journal(&self, deferred: &BTreeSet<TopicPartition>) -> Result<Losses> {
         self.0.apply_journal(OnDamage::Skip { deferred }, self.0.shared.settings.recovery_mode())
     }
 
     /// Opens a log, which applies its pending file.
-    pub(crate) fn pending(&self, partition: &TopicPartition) -> Result<()> {
+    pub fn pending(&self, partition: &TopicPartition) -> Result<()> {
         self.0.get(partition).map(drop)
     }
 
     /// Closes the logs that were opened and returns them.
-    pub(crate) fn close(self) -> Result<Vec<Arc<Log>>> {
+    pub fn close(self) -> Result<Vec<Arc<Log>>> {
         let close = |(_, log): (_, Arc<Log>)| log.flush(true).and(log.close()).map(|()| log);
         self.0.open_logs().into_iter().map(close).collect()
+    }
+}
+
+impl std::fmt::Debug for OfflineReplay {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("OfflineReplay").field(&self.0.path).finish()
     }
 }

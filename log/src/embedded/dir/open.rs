@@ -30,8 +30,9 @@ use crate::runtime::removals::Removals;
 use crate::sync::Mutex;
 
 impl LogDir {
-    /// See [`StoreDir::open_store`](crate::store_api::StoreDir::open_store).
-    pub(crate) fn open_for_store(
+    /// Works like `StoreDir::open_store`, with the analyses and repairs of `repairer`.
+    #[doc(hidden)]
+    pub fn open_for_store(
         path: &Path,
         mut options: LogDirOptions,
         accept_loss: bool,

@@ -86,12 +86,12 @@ pub(super) enum OnDamage<'a> {
 
 /// The parts of a journal that a replay did not apply.
 #[derive(Debug, Default)]
-pub(crate) struct Losses {
+pub struct Losses {
     warnings: Vec<String>,
     /// Whether damage was skipped, so that the journal's files must be saved.
     skipped: bool,
     /// Whether a log rejected valid batches.
-    pub(crate) rejected: bool,
+    pub rejected: bool,
 }
 
 /// A partition that the journal may have chunks for.
@@ -320,7 +320,7 @@ impl DirInner {
 }
 
 /// Returns whether `error` comes from the device or the system instead of the data.
-pub(crate) fn is_io(error: &Error) -> bool {
+pub fn is_io(error: &Error) -> bool {
     matches!(
         error,
         Error::Io(_)

@@ -92,7 +92,7 @@ impl FolderSettings {
 ///
 /// # Errors
 /// [`Error::Metadata`] if the file is damaged, and [`Error::Io`].
-pub(crate) fn read(backend: &dyn Backend, folder: &Path) -> Result<Settings> {
+pub fn read(backend: &dyn Backend, folder: &Path) -> Result<Settings> {
     let path = folder.join(SETTINGS);
     let Some(bytes) = file_limits::SETTINGS.read(backend.names(), &path)? else { return Ok(Settings::new()) };
 

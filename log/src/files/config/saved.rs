@@ -27,7 +27,7 @@ const SAVED_RETENTION_MS_MIN: i64 = 7 * 24 * 60 * 60 * 1000;
 /// The contents of the file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct SavedConfig {
+pub struct SavedConfig {
     version: u32,
     /// Whether a partition's folder had [settings of its own](super::folder_settings) at the last open.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -167,7 +167,7 @@ pub(super) fn check_entry(name: &str, settings: &Settings) -> Result<(), String>
 
 impl SavedConfig {
     /// Reads the file alone. The change log can have newer entries, but no defaults.
-    pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<Self> {
+    pub fn read(backend: &dyn Backend, dir: &Path) -> Result<Self> {
         let path = dir.join(CONFIG_FILE);
         let Some(bytes) = file_limits::TOPICS.read(backend.names(), &path)? else {
             return Ok(Self::default());

@@ -49,6 +49,12 @@ pub struct Topic {
 }
 
 impl Topic {
+    /// Creates a topic from its parts, without checking them.
+    #[doc(hidden)]
+    pub fn from_parts(id: Uuid, partitions: i32, config: BTreeMap<String, String>) -> Topic {
+        Topic { id, partitions, config }
+    }
+
     /// Creates a topic with a random id. Fails if `partitions` is out of range or a value is too long.
     pub(crate) fn new<'a>(
         name: &str,
@@ -159,11 +165,22 @@ impl Entry {
 
 /// The file's content, by topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Topics(pub(crate) BTreeMap<String, Topic>);
+pub struct Topics(pub BTreeMap<String, Topic>);
 
 impl Topics {
-    pub(crate) fn read(backend: &dyn Backend, dir: &Path, defaults: &LogConfig) -> Result<Topics> {
+    pub fn read(backend: &dyn Backend, dir: &Path, defaults: &LogConfig) -> Result<Topics> {
         Ok(Self::read_with_log(backend, dir, defaults)?.0)
+    }
+
+    /// Returns whether the file in `root` is missing or malformed. One with a later version is neither.
+    pub fn is_unusable(backend: &dyn Backend, root: &Path) -> Result<bool> {
+        let Some(bytes) = file_limits::TOPICS.read(backend.names(), &root.join(TOPICS))? else {
+            return Ok(true);
+        };
+        let is_newer = serde_json::from_slice::<serde_json::Value>(&bytes)
+            .is_ok_and(|file| file["version"].as_u64() > Some(1));
+        Ok(!is_newer
+            && matches!(Topics::read(backend, root, &LogConfig::default()), Err(Error::Topics { .. })))
     }
 
     /// Works like [`read`](Self::read), but treats malformed files as empty.
@@ -250,7 +267,7 @@ impl Topics {
     }
 
     /// Returns the contents of the file in `dir`, unless they exceed its limit.
-    pub(crate) fn to_bytes(&self, dir: &Path) -> Result<Vec<u8>> {
+    pub fn to_bytes(&self, dir: &Path) -> Result<Vec<u8>> {
         let topics =
             self.0.iter().map(|(name, topic)| (name.clone(), Entry::of(topic))).collect::<BTreeMap<_, _>>();
         let path = dir.join(TOPICS);
@@ -306,7 +323,7 @@ pub(crate) fn colliding<'m, T>(map: &'m BTreeMap<String, T>, name: &str) -> Vec<
 /// option.
 ///
 /// Source: Kafka `Uuid.randomUuid`.
-pub(crate) fn new_id() -> Uuid {
+pub fn new_id() -> Uuid {
     loop {
         let id = Uuid::from_bytes(unique().to_be_bytes());
         if !id.is_reserved() && !id.to_string().starts_with('-') {

@@ -14,16 +14,16 @@ use crate::own_files::MANIFEST;
 
 /// The manifest of a data directory, without the claims that another writer may have made false.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stored {
-    pub(crate) manifest: Arc<Manifest>,
+pub struct Stored {
+    pub manifest: Arc<Manifest>,
     /// Whether only writers that maintain the manifest have opened the store since it was written.
-    pub(crate) is_sealed: bool,
+    pub is_sealed: bool,
     /// Whether the file is missing, invalid or older than the store.
-    pub(crate) is_damaged: bool,
+    pub is_damaged: bool,
     /// Whether the file could be decoded.
     pub(crate) is_valid: bool,
     /// Whether a writer has given up the claims on a full disk, except for the losses.
-    pub(crate) is_cleared: bool,
+    pub is_cleared: bool,
     /// Whether the directory has a `kseg-manifest.outdated`.
     pub(crate) has_outdated_file: bool,
     /// Whether a store that was not closed has lost the only evidence of whether it had a journal.
@@ -38,7 +38,7 @@ pub(crate) struct Stored {
 
 impl Stored {
     /// Returns the contents of a `kseg-topics.changes` that only seals this manifest.
-    pub(crate) fn seal_line(&self) -> Vec<u8> {
+    pub fn seal_line(&self) -> Vec<u8> {
         ChangeLog::seal_line(self.sequence)
     }
 
@@ -46,7 +46,7 @@ impl Stored {
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if a later release has written it.
-    pub(crate) fn decode(root: &Path, file: Option<&[u8]>) -> Result<Stored> {
+    pub fn decode(root: &Path, file: Option<&[u8]>) -> Result<Stored> {
         let bytes = file.unwrap_or_default();
         refuse_newer(root, bytes)?;
 

@@ -46,7 +46,7 @@ const SPARE_BYTES: u64 = 16 << 10;
 
 /// The manifest of a data directory in memory, and its file.
 #[derive(Debug)]
-pub(crate) struct ManifestWriter {
+pub struct ManifestWriter {
     backend: Arc<dyn Backend>,
     path: PathBuf,
     is_store: bool,
@@ -86,7 +86,7 @@ impl ManifestWriter {
     /// Continues the manifest in `root`. Does no I/O.
     ///
     /// Unless the last shutdown `was_clean`, the first sync replaces the file, whose end may be only in the page cache.
-    pub(crate) fn new(backend: Arc<dyn Backend>, root: &Path, stored: Stored, was_clean: bool) -> Self {
+    pub fn new(backend: Arc<dyn Backend>, root: &Path, stored: Stored, was_clean: bool) -> Self {
         let len = stored.len.filter(|_| was_clean && !stored.has_outdated_file);
         let state = State {
             manifest: Arc::unwrap_or_clone(stored.manifest),
@@ -121,7 +121,7 @@ impl ManifestWriter {
     }
 
     /// Passes the current contents to `read`.
-    pub(crate) fn read<T>(&self, read: impl FnOnce(&Manifest) -> T) -> T {
+    pub fn read<T>(&self, read: impl FnOnce(&Manifest) -> T) -> T {
         read(&self.state.lock().manifest)
     }
 
@@ -133,7 +133,7 @@ impl ManifestWriter {
     /// Writes changes without a sync, so that they survive the end of the process.
     ///
     /// A manifest that lacks a new claim is still true, so a failed write is left to the next sync.
-    pub(crate) fn record(&self, changes: impl IntoIterator<Item = Change>) {
+    pub fn record(&self, changes: impl IntoIterator<Item = Change>) {
         let mut state = self.state.lock();
         let mut body = Vec::new();
         for change in changes {
@@ -188,7 +188,7 @@ impl ManifestWriter {
     }
 
     /// Makes the recorded changes durable.
-    pub(crate) fn sync(&self) -> Result<()> {
+    pub fn sync(&self) -> Result<()> {
         let _syncing = self.syncing.lock();
         let mut state = self.state.lock();
         if state.is_closed {
@@ -219,7 +219,7 @@ impl ManifestWriter {
     }
 
     /// Works like [`sync`](Self::sync), but leaves the file as it is on a full disk.
-    pub(crate) fn sync_if_space(&self) -> Result<()> {
+    pub fn sync_if_space(&self) -> Result<()> {
         match self.sync() {
             Err(Error::Io(error)) if error.verdict() == Verdict::NoSpace => Ok(()),
             synced => synced,

@@ -159,7 +159,7 @@ pub enum ReadError {
         path: PathBuf,
     },
     /// After a power loss, acknowledged records of the partition are only in the data directory's journal, or the journal is
-    /// damaged. Opening the directory for writing replays an intact journal, and [`Repair`](crate::repair::Repair) replays any.
+    /// damaged. Opening the directory for writing replays an intact journal, and `kseg repair` replays any.
     #[non_exhaustive]
     #[error("{}: {}", dir.display(), replay_message(reason, data_dir, *has_writer))]
     ReplayNeeded {

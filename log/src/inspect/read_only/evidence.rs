@@ -13,7 +13,7 @@ use crate::files::state::Checkpoint;
 use crate::inspect::rolling::is_rolling_log;
 
 /// Returns whether the checkpoint of the standalone log in `dir` shows that `gap`, which ends at a segment, had records.
-pub(crate) fn is_claimed_by_log(backend: &dyn Backend, dir: &Path, gap: &Range<Offset>) -> bool {
+pub fn is_claimed_by_log(backend: &dyn Backend, dir: &Path, gap: &Range<Offset>) -> bool {
     // The caller reports unreadable files itself.
     let stored = Checkpoint::read_current(backend, dir).ok().flatten();
     stored.is_some_and(|stored| matches!(stored.claims(backend, dir, gap), Ok(true)))
@@ -22,7 +22,7 @@ pub(crate) fn is_claimed_by_log(backend: &dyn Backend, dir: &Path, gap: &Range<O
 /// Returns the recorded durable end of the log in `dir`, if its writer makes no gaps. Unreadable files are no evidence.
 ///
 /// A batch that follows a gap and ends after this offset has a damaged base offset.
-pub(crate) fn gapless_end(backend: &dyn Backend, dir: &Path) -> Option<Offset> {
+pub fn gapless_end(backend: &dyn Backend, dir: &Path) -> Option<Offset> {
     let of_log = || {
         let stored = Checkpoint::read_current(backend, dir).ok()??;
         stored.complete_from.map(|_| stored.recovery_point)

@@ -15,13 +15,13 @@ const CACHED: usize = 128 * 1024;
 /// The read-ahead for scattered reads, in bytes.
 const SCATTERED: usize = 4096;
 
-pub(crate) type Result<T> = std::result::Result<T, IoError>;
+pub type Result<T> = std::result::Result<T, IoError>;
 
 /// A read-only file with one read buffer.
 pub struct BufferedFile {
     file: Arc<dyn RawFile>,
     path: Arc<Path>,
-    pub(crate) size: u64,
+    pub size: u64,
     buffer: Vec<u8>,
     buffer_at: u64,
     read_ahead: usize,
@@ -54,12 +54,12 @@ impl BufferedFile {
     }
 
     /// Opens a file whose bytes are all checksummed.
-    pub(crate) fn open_to_verify(backend: &dyn Backend, path: &Path) -> Result<Self> {
+    pub fn open_to_verify(backend: &dyn Backend, path: &Path) -> Result<Self> {
         Ok(Self { read_ahead: CACHED, ..Self::open(backend, path)? })
     }
 
     /// Discards the buffer and reads the file size again.
-    pub(crate) fn refresh(&mut self) -> Result<()> {
+    pub fn refresh(&mut self) -> Result<()> {
         self.buffer.clear();
         self.size = self.file.len()?;
         Ok(())
@@ -96,7 +96,7 @@ impl BufferedFile {
 
     /// Returns the buffered bytes from `at`: at least `len`, unless the file ends first.
     #[inline]
-    pub(crate) fn at_least(&mut self, at: u64, len: usize) -> Result<&[u8]> {
+    pub fn at_least(&mut self, at: u64, len: usize) -> Result<&[u8]> {
         let available = usize::try_from(self.size.saturating_sub(at)).unwrap_or(usize::MAX);
         if !self.holds(at, len.min(available)) {
             self.fill(at, self.read_size(len).min(available)).inspect_err(|_| self.buffer.clear())?;
@@ -133,7 +133,7 @@ impl BufferedFile {
     }
 
     /// Passes the bytes of `range` to `visit` in pieces.
-    pub(crate) fn stream(&mut self, mut range: Range<u64>, mut visit: impl FnMut(&[u8])) -> Result<()> {
+    pub fn stream(&mut self, mut range: Range<u64>, mut visit: impl FnMut(&[u8])) -> Result<()> {
         while !range.is_empty() {
             let wanted =
                 if self.holds(range.start, 1) { 1 } else { (range.end - range.start).min(CACHED as u64) };
@@ -154,7 +154,7 @@ impl BufferedFile {
     }
 
     /// Parses the header at `at` without moving the buffer.
-    pub(crate) fn header(&mut self, at: u64) -> Result<Option<BatchHeader>> {
+    pub fn header(&mut self, at: u64) -> Result<Option<BatchHeader>> {
         let mut bytes = [0; BatchHeader::MAX_LEN];
         if at >= self.size {
             return Ok(None);
@@ -167,7 +167,7 @@ impl BufferedFile {
     }
 
     /// Returns the position after the last byte that is not zero.
-    pub(crate) fn data_end(&mut self) -> Result<u64> {
+    pub fn data_end(&mut self) -> Result<u64> {
         static ZEROS: [u8; CACHED] = [0; CACHED];
         let mut end = self.size;
         while self.data_end.is_none() && end > 0 {
@@ -184,7 +184,7 @@ impl BufferedFile {
 
 /// Returns the `N` bytes at `at`, or zeros if `bytes` is too short.
 #[inline]
-pub(crate) fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
+pub fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
 }
 

@@ -25,9 +25,10 @@ use kseg_journal::Event;
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 pub use self::backlog::Backlog;
-pub(crate) use self::coverage::{Coverage, PlacedCoverage};
+pub use self::coverage::Coverage;
+pub(crate) use self::coverage::PlacedCoverage;
 pub(super) use self::damaged::{DamagedFrames, Hidden};
-pub(crate) use self::pending::PendingFile;
+pub use self::pending::PendingFile;
 use super::event::ReadError;
 use super::file::BufferedFile;
 use super::hints::seek_offset;
@@ -78,18 +79,18 @@ pub(crate) fn lost_chunks(mut entry: &[u8]) -> impl Iterator<Item = ((Uuid, i32)
 
 /// An unreadable part of a journal.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Damage {
+pub struct Damage {
     /// The journal file, or the data directory for an entry with invalid contents.
-    pub(crate) path: PathBuf,
-    pub(crate) position: Option<u64>,
+    pub path: PathBuf,
+    pub position: Option<u64>,
     /// Whether it is the last frame.
-    pub(crate) is_last_frame: bool,
+    pub is_last_frame: bool,
     /// Whether it is a last frame that a crash may have interrupted. An open drops it with a warning.
-    pub(crate) may_be_torn: bool,
+    pub may_be_torn: bool,
     /// Whether it may only be unwritten in a copy that was made while the file grew.
     pub(crate) may_be_unwritten: bool,
     /// Whether it is one completely written frame whose offsets are known.
-    pub(crate) is_measured: bool,
+    pub is_measured: bool,
 }
 
 impl Damage {
@@ -147,17 +148,17 @@ impl Damage {
 
 /// The contents of a journal, without the batches.
 #[derive(Debug, Default)]
-pub(crate) struct Summary {
+pub struct Summary {
     files: Vec<Version>,
     partitions: BTreeMap<(Uuid, i32), Coverage>,
-    pub(crate) damage: Vec<Damage>,
+    pub damage: Vec<Damage>,
     /// The active segments that were found to be complete, by partition.
     complete: Mutex<BTreeMap<(Uuid, i32), Version>>,
 }
 
 impl Summary {
     /// Summarizes the journal in `root`. Returns `None` if there is none, or if a writer has the directory open.
-    pub(crate) fn of_idle(backend: &dyn Backend, root: &Path) -> Result<Option<Arc<Summary>>, IoError> {
+    pub fn of_idle(backend: &dyn Backend, root: &Path) -> Result<Option<Arc<Summary>>, IoError> {
         if !kseg_journal::exists(backend, root)? || backend.names().is_locked(&root.join(".lock")) {
             return Ok(None);
         }
@@ -165,7 +166,7 @@ impl Summary {
     }
 
     /// Summarizes the journal in `root`, if there is one.
-    pub(crate) fn of(backend: &dyn Backend, root: &Path) -> Result<Option<Arc<Summary>>, IoError> {
+    pub fn of(backend: &dyn Backend, root: &Path) -> Result<Option<Arc<Summary>>, IoError> {
         let mut files = Vec::new();
         for name in kseg_journal::internal::FILE_NAMES {
             files.extend(version(backend, &root.join(name))?);
@@ -236,21 +237,17 @@ impl Summary {
     }
 
     /// Returns whether the journal has damage outside its last frame, so that a repair saves both files.
-    pub(crate) fn has_inner_damage(&self) -> bool {
+    pub fn has_inner_damage(&self) -> bool {
         self.damage.iter().any(|damage| !damage.is_last_frame)
     }
 
     /// Returns the offsets that the journal has for the partition in `folder`.
-    pub(crate) fn coverage(
-        &self,
-        backend: &dyn Backend,
-        folder: &Path,
-    ) -> Result<Option<&Coverage>, IoError> {
+    pub fn coverage(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<&Coverage>, IoError> {
         Ok(key(backend, folder)?.and_then(|key| self.partitions.get(&key)))
     }
 
     /// Returns the missing folders of registered topics that the journal has records for, with the offsets of those.
-    pub(crate) fn lost_folders(&self, backend: &dyn Backend, root: &Path) -> Vec<(PathBuf, &Coverage)> {
+    pub fn lost_folders(&self, backend: &dyn Backend, root: &Path) -> Vec<(PathBuf, &Coverage)> {
         let Ok(snapshot) = DirSnapshot::load(backend, root) else { return Vec::new() };
         let topics =
             snapshot.topics().into_iter().flatten().filter(|(name, _)| !snapshot.is_being_deleted(name));
@@ -263,7 +260,7 @@ impl Summary {
     }
 
     /// Returns the journalled records that the partition in `folder` lacks.
-    pub(crate) fn missing(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<Missing>, IoError> {
+    pub fn missing(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<Missing>, IoError> {
         let Some((key, coverage)) = key(backend, folder)?.and_then(|key| self.partitions.get_key_value(&key))
         else {
             return Ok(None);
@@ -294,12 +291,12 @@ impl Summary {
 
 /// Journalled records that are not readable in their log.
 #[derive(Clone, Debug)]
-pub(crate) struct Missing {
-    pub(crate) offsets: Range<Offset>,
+pub struct Missing {
+    pub offsets: Range<Offset>,
     /// The base offset of the active segment.
-    pub(crate) segment: Offset,
+    pub segment: Offset,
     /// The position of the first missing record in that segment, if the journal has all records from there on.
-    pub(crate) position: Option<u64>,
+    pub position: Option<u64>,
     /// Whether the log also has or had durable records after its valid batches that the journal lacks.
     needs_repair: bool,
 }
@@ -334,7 +331,7 @@ impl Missing {
 }
 
 /// Returns the offset after the valid batches at the start of the active segment in `folder`, if there is one.
-pub(crate) fn valid_end(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset>, IoError> {
+pub fn valid_end(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset>, IoError> {
     let Some(active) = active_segment(backend, folder)? else { return Ok(None) };
     let mut scanner = Scanner::new(BufferedFile::open(backend, &active.path)?);
     scanner.skip_valid(active.base, Offset::new(i64::MAX)).map(Some)
@@ -430,7 +427,7 @@ pub(super) fn waiting_records(folder: &Path, root: &Path, file: &Path) -> ReadEr
 }
 
 /// Returns the data directory and the partition of `folder`, unless it is a deleted, stray or future copy.
-pub(crate) fn locate(folder: &Path) -> Option<(PathBuf, TopicPartition)> {
+pub fn locate(folder: &Path) -> Option<(PathBuf, TopicPartition)> {
     let split = |folder: &Path| {
         let name = parse_dir_name(folder.file_name()?.to_str()?).ok()?;
         let root = folder.parent().filter(|root| !root.as_os_str().is_empty()).unwrap_or(Path::new("."));

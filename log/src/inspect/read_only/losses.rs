@@ -43,11 +43,11 @@ pub struct Loss {
     pub path: PathBuf,
     /// The missing offsets. The range is empty unless the loss is that of one partition.
     pub offsets: Range<Offset>,
-    pub(crate) kind: LossKind,
+    pub kind: LossKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum LossKind {
+pub enum LossKind {
     Folder,
     Segment,
     SegmentEnd,
@@ -64,12 +64,12 @@ pub(crate) enum LossKind {
 
 impl Loss {
     /// Returns whether any of `offsets` is among the missing ones.
-    pub(crate) fn overlaps(&self, offsets: &Range<Offset>) -> bool {
+    pub fn overlaps(&self, offsets: &Range<Offset>) -> bool {
         self.offsets.start.max(offsets.start) < self.offsets.end.min(offsets.end)
     }
 
     /// Describes the loss without its path and offsets.
-    pub(crate) fn cause(&self) -> String {
+    pub fn cause(&self) -> String {
         match &self.kind {
             LossKind::Folder => "the folder is missing".to_owned(),
             LossKind::Segment => "the segment is missing".to_owned(),
@@ -407,7 +407,7 @@ pub(crate) fn check_last_batch(
 }
 
 /// Returns whether the manifest of the store around `folder` has exactly this claim about a segment.
-pub(crate) fn is_claimed(backend: &dyn Backend, folder: &Path, segment: &SegmentClaim) -> bool {
+pub fn is_claimed(backend: &dyn Backend, folder: &Path, segment: &SegmentClaim) -> bool {
     let Some((root, partition)) = locate(folder) else { return false };
     let Ok(snapshot) = DirSnapshot::load(backend, &root) else { return false };
 
@@ -499,7 +499,7 @@ impl DirSnapshot {
     }
 
     /// Returns the loss of a journal that only a lost manifest may have claimed. The store must have no writer.
-    pub(crate) fn journal_loss_without_manifest(&self, backend: &dyn Backend) -> Result<Option<Loss>> {
+    pub fn journal_loss_without_manifest(&self, backend: &dyn Backend) -> Result<Option<Loss>> {
         if self.stored.may_have_had_journal { of_unclaimed_journal(backend, self.root()) } else { Ok(None) }
     }
 

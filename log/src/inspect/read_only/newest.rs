@@ -20,7 +20,7 @@ use crate::error::{Error, Result};
 use crate::files::parked;
 
 /// Fails if the journal of the copy in `root` has lost more than the ends of its files. The store must have no writer.
-pub(crate) fn check_journal(backend: &dyn Backend, root: &Path) -> Result<()> {
+pub fn check_journal(backend: &dyn Backend, root: &Path) -> Result<()> {
     let snapshot = DirSnapshot::load(backend, root)?;
     if let Some(loss) = snapshot.journal_loss_without_manifest(backend)? {
         return Err(loss.into());
@@ -41,7 +41,7 @@ pub(crate) fn check_journal(backend: &dyn Backend, root: &Path) -> Result<()> {
 }
 
 /// Fails unless the `lost` offsets of the partition in `folder` are its newest ones, and are missing rather than damaged.
-pub(crate) fn check_partition(
+pub fn check_partition(
     backend: &dyn Backend,
     root: &Path,
     folder: &Path,

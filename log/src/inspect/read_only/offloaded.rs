@@ -33,15 +33,15 @@ pub fn stored_deletion(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
 }
 
 /// The log start offset in a partition's folder.
-#[derive(Default)]
-pub(crate) struct OwnStart {
-    pub(crate) offset: Option<Offset>,
+#[derive(Debug, Default)]
+pub struct OwnStart {
+    pub offset: Option<Offset>,
     /// Whether the start file may have had a higher offset.
     pub(super) is_damaged: bool,
 }
 
 /// Returns the log start offset that a log stored in its own `folder`.
-pub(crate) fn stored_log_start(backend: &dyn Backend, folder: &Path) -> Result<OwnStart> {
+pub fn stored_log_start(backend: &dyn Backend, folder: &Path) -> Result<OwnStart> {
     let checkpointed = Checkpoint::read(backend, folder)?.map(|stored| stored.log_start);
     let file = read_start_file(backend, folder)?;
     Ok(OwnStart { offset: checkpointed.max(file.offset), ..file })

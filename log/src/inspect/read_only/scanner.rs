@@ -78,13 +78,13 @@ impl From<DecodeError> for ScanError {
 /// A position in a `.log` file.
 #[derive(Debug)]
 pub struct Scanner {
-    pub(crate) file: BufferedFile,
-    pub(crate) position: u64,
+    pub file: BufferedFile,
+    pub position: u64,
     /// The position of the batch that the scanner has just moved past.
     previous: Option<u64>,
     /// The offset after the last valid batch. The search after damage ignores batches below it.
-    pub(crate) floor: i64,
-    pub(crate) next_base: Option<i64>,
+    pub floor: i64,
+    pub next_base: Option<i64>,
     search: resync::Search,
 }
 
@@ -160,7 +160,7 @@ impl Scanner {
 
     /// Returns the unknown magic of an intact batch at the current position.
     #[cold]
-    pub(crate) fn newer_magic(&mut self) -> Result<Option<NewerFormat>, IoError> {
+    pub fn newer_magic(&mut self) -> Result<Option<NewerFormat>, IoError> {
         let prefix = self.file.bytes(self.position, BatchHeader::MAX_LEN)?.to_vec();
         NewerFormat::of_magic(&prefix, self.end().saturating_sub(self.position), |into| {
             let bytes = self.file.bytes(self.position, into.len())?;

@@ -21,9 +21,10 @@ use kseg_io_backends::{Backend, Entry, IoError};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use self::files::Files;
-pub(crate) use self::rules::{log_start, take_left_over};
+pub(crate) use self::rules::log_start;
+pub use self::rules::take_left_over;
 pub use self::stamp::FolderStamps;
-pub(crate) use self::stamp::Stamp;
+pub use self::stamp::Stamp;
 use crate::error::Result;
 use crate::files::config::topic_changes::ChangeLog;
 use crate::files::config::topics_file::{Topic, Topics};
@@ -33,7 +34,7 @@ use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 
 /// The number of times that a partition is checked while its files keep changing.
-pub(crate) const LOADS: usize = 3;
+pub const LOADS: usize = 3;
 /// The number of directories whose latest snapshot is kept.
 const CACHED: usize = 4;
 
@@ -45,7 +46,7 @@ static LATEST: ProcessLocal<Mutex<VecDeque<DirSnapshot>>> = ProcessLocal::new(Mu
 pub struct DirSnapshot {
     files: Arc<Files>,
     /// The manifest, without the claims that another writer may have made false.
-    pub(crate) stored: Stored,
+    pub stored: Stored,
     state: DirState,
     /// Whether claims come from Kafka's checkpoints if the manifest has no seal.
     infers: bool,
@@ -136,7 +137,7 @@ impl DirSnapshot {
     }
 
     /// Returns the current state of the same directory, with the same kind of claims.
-    pub(crate) fn refreshed(&self, backend: &dyn Backend) -> Result<DirSnapshot> {
+    pub fn refreshed(&self, backend: &dyn Backend) -> Result<DirSnapshot> {
         let mut files = Files::clone(&self.files);
         let has_changed = files.refresh(backend)?;
         if !has_changed && files.listing.stamp.identity() == self.files.listing.stamp.identity() {
@@ -177,7 +178,7 @@ impl DirSnapshot {
     }
 
     /// Calls [`assume_store`](Self::assume_store) if the directory is known to be a store.
-    pub(crate) fn infer_if_store(self, backend: &dyn Backend) -> Result<DirSnapshot> {
+    pub fn infer_if_store(self, backend: &dyn Backend) -> Result<DirSnapshot> {
         if self.stored.manifest.is_store { self.assume_store(backend) } else { Ok(self) }
     }
 
@@ -190,7 +191,7 @@ impl DirSnapshot {
         DirSnapshot { files: Arc::new(files), state, ..DirSnapshot::default() }
     }
 
-    pub(crate) fn root(&self) -> &Path {
+    pub fn root(&self) -> &Path {
         &self.files.root
     }
 
@@ -199,7 +200,7 @@ impl DirSnapshot {
         self.state
     }
 
-    pub(crate) fn is_closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         matches!(self.state, DirState::Closed | DirState::CopyOverOpen)
     }
 
@@ -214,7 +215,7 @@ impl DirSnapshot {
     }
 
     /// Returns whether no writer has opened or closed the directory between this snapshot and a `later` one.
-    pub(crate) fn has_same_marker(&self, later: &DirSnapshot) -> bool {
+    pub fn has_same_marker(&self, later: &DirSnapshot) -> bool {
         self.files.marker.stamp == later.files.marker.stamp
     }
 
@@ -239,7 +240,7 @@ impl DirSnapshot {
     }
 
     /// Works like [`topics`](Self::topics), but a malformed file has none.
-    pub(crate) fn valid_topics(&self) -> Result<&Topics> {
+    pub fn valid_topics(&self) -> Result<&Topics> {
         rules::valid_topics(&self.files)
     }
 
@@ -254,11 +255,11 @@ impl DirSnapshot {
     }
 
     /// Returns a partition's entry in such a checkpoint, unless the file is invalid.
-    pub(crate) fn checkpointed(&self, name: &str, partition: &TopicPartition) -> Option<Offset> {
+    pub fn checkpointed(&self, name: &str, partition: &TopicPartition) -> Option<Offset> {
         self.checkpoint(name).ok()?.get(partition).copied()
     }
 
-    pub(crate) fn checkpoint_bytes(&self, name: &str) -> Result<&[u8], IoError> {
+    pub fn checkpoint_bytes(&self, name: &str) -> Result<&[u8], IoError> {
         Ok(self.files.checkpoint_file(name).get()?.unwrap_or_default())
     }
 
@@ -279,12 +280,12 @@ impl DirSnapshot {
         self.stored.manifest.partitions.keys()
     }
 
-    pub(crate) fn claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
+    pub fn claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
         self.stored.manifest.partitions.get(partition)
     }
 
     /// Returns the claim about a partition if it lists all of its segments, as it does after a clean shutdown.
-    pub(crate) fn final_claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
+    pub fn final_claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
         self.claim(partition).filter(|_| self.is_closed() && self.stored.is_sealed)
     }
 

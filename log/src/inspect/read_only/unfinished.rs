@@ -39,14 +39,14 @@ use crate::kafka::topic_name::parse_dir_name;
 
 /// The order in which the writes of a running writer complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WriteOrder {
+pub enum WriteOrder {
     Sequential,
     Any,
 }
 
 /// The state of a batch that a reader has found invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub enum Progress {
     /// A running writer has not finished it.
     Unfinished,
     /// A running writer has not flushed it, and it matches its checksum now.
@@ -56,7 +56,7 @@ pub(crate) enum Progress {
 }
 
 /// Returns the order of a running writer of `segment`, unless it has flushed the batch at `position`, which starts at `offset`.
-pub(crate) fn pending_writer(
+pub fn pending_writer(
     backend: &dyn Backend,
     segment: &BufferedFile,
     position: u64,
@@ -118,7 +118,7 @@ fn is_active(backend: &dyn Backend, path: &Path) -> bool {
 }
 
 /// Reads the batch at `position` of `segment` again. It should start at `offset`.
-pub(crate) fn progress(
+pub fn progress(
     backend: &dyn Backend,
     segment: &BufferedFile,
     position: u64,

@@ -56,7 +56,7 @@ impl FileSource {
 }
 
 /// Returns whether a record reader takes `gap` for a loss.
-pub(crate) fn is_loss(backend: &dyn Backend, dir: &Path, gap: Range<Offset>) -> bool {
+pub fn is_loss(backend: &dyn Backend, dir: &Path, gap: Range<Offset>) -> bool {
     matches!(check_gap(backend, dir, gap, None), Err(crate::Error::Io(error)) if error.kind() == ErrorKind::InvalidData)
 }
 

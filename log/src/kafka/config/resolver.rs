@@ -41,7 +41,7 @@ use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, check_topic_name
 #[derive(Clone, Debug)]
 pub struct ConfigResolver {
     /// Change it only through [`replace_topic`](Self::replace_topic).
-    pub(crate) topics: Topics,
+    pub topics: Topics,
     /// The ids in `topics`.
     listed_ids: IdOwners,
     pub(crate) change_log: ChangeLog,
@@ -530,12 +530,12 @@ impl ConfigResolver {
     }
 
     /// Returns the id that a topic's folders must have. A broker's folders are never checked or rewritten.
-    pub(crate) fn required_id(&self, topic: &str) -> Option<Uuid> {
+    pub fn required_id(&self, topic: &str) -> Option<Uuid> {
         self.listed_id(topic).filter(|_| !self.is_broker_topic(topic))
     }
 
     /// Returns the partitions that were present at startup or have been opened since.
-    pub(crate) fn partitions(&self) -> Vec<TopicPartition> {
+    pub fn partitions(&self) -> Vec<TopicPartition> {
         self.folder_ids.iter().map(|(topic, index, _)| TopicPartition::new(topic, index)).collect()
     }
 

@@ -29,7 +29,7 @@ pub struct ConfigSources {
 
 impl ConfigSources {
     /// Returns advice on how to learn a broker's topic configuration. It names only the options that are not set.
-    pub(crate) fn advice(&self) -> &'static str {
+    pub fn advice(&self) -> &'static str {
         match (&self.metadata_dir, &self.server_properties) {
             (None, None) => "pass --server-properties and --metadata-dir",
             (None, Some(_)) => "pass --metadata-dir with a readable metadata log that lists the topic",
@@ -61,7 +61,7 @@ pub(super) struct BrokerSources {
 }
 
 /// Returns whether `dir` contains a file that only a broker writes.
-pub(crate) fn has_broker_files(backend: &dyn Backend, dir: &Path) -> Result<bool> {
+pub fn has_broker_files(backend: &dyn Backend, dir: &Path) -> Result<bool> {
     let marker = file_limits::PROPERTIES.read(backend.names(), &dir.join(CleanShutdown::FILE_NAME))?;
     is_broker_dir(|name| Ok(backend.names().stat(&dir.join(name))?.is_some()), marker.as_deref())
 }

@@ -81,7 +81,7 @@ impl LogDir {
     /// - [`Error::NotADirectory`] or [`Error::PartitionFolder`] if `path` is a file or a partition directory.
     /// - [`Error::Topics`] if `kseg-topics.json` is malformed.
     /// - [`Error::SharedTopicId`] if two topics have the same id, as after a partition directory was copied.
-    /// - [`Error::Metadata`] if the journal is damaged. [`Repair`](crate::repair::Repair) replays the rest of it.
+    /// - [`Error::Metadata`] if the journal is damaged. `kseg repair` replays the rest of it.
     /// - [`Error::Lost`] if a store has lost its journal or the entry of a topic.
     /// - [`Error::InvalidArgument`] if the directory has a later format version.
     /// - [`Error::Newer`] if a checkpoint has the format of a newer Kafka.

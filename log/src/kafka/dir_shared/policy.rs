@@ -30,7 +30,7 @@ impl RecoveryMode {
 
 /// The action to take if a log lacks records before a journalled batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum OnGap {
+pub enum OnGap {
     /// The batches wait in the partition's pending file, and the log fails to open.
     #[default]
     Wait,
@@ -41,6 +41,6 @@ pub(crate) enum OnGap {
 }
 
 /// Returns the free space with which a disk stays usable while a repair copies a segment of `size` bytes.
-pub(crate) fn space_for_repair(size: u64) -> u64 {
+pub fn space_for_repair(size: u64) -> u64 {
     size + size / 4 + (256 << 10)
 }

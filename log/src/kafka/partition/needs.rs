@@ -19,16 +19,16 @@ use crate::own_files::NEEDS;
 
 /// The contents of the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Needs {
+pub struct Needs {
     /// The offset of the snapshot that is the only record of the producers in deleted segments.
-    pub(crate) snapshot: Option<Offset>,
+    pub snapshot: Option<Offset>,
     /// See [`Log::keep_markers_from`].
-    pub(crate) markers_from: Option<Offset>,
+    pub markers_from: Option<Offset>,
 }
 
 impl Needs {
     /// Reads the file in `dir`. If it is damaged, compaction keeps all markers until the caller sets their offset again.
-    pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<Needs> {
+    pub fn read(backend: &dyn Backend, dir: &Path) -> Result<Needs> {
         let damaged = Needs { snapshot: None, markers_from: Some(Offset::ZERO) };
         Ok(match SlotFile::read(backend.names(), &dir.join(NEEDS))? {
             Slots::Missing => Needs::default(),
@@ -42,7 +42,8 @@ impl Needs {
         Some(Needs { snapshot: offset()?, markers_from: offset()? })
     }
 
-    pub(crate) fn encode(self) -> Vec<u8> {
+    /// Returns the record of the file.
+    pub fn encode(self) -> Vec<u8> {
         let mut record = Vec::new();
         for offset in [self.snapshot, self.markers_from] {
             record.put_i64(offset.map_or(-1, Offset::get));
@@ -53,7 +54,7 @@ impl Needs {
     /// Returns the offset of the needed snapshot, if neither it nor a later one up to `last_usable` is intact.
     ///
     /// `first` is the base offset of the segment that has the log start. An earlier snapshot is obsolete.
-    pub(crate) fn lost_snapshot(
+    pub fn lost_snapshot(
         self,
         backend: &dyn Backend,
         dir: &Path,

@@ -147,7 +147,7 @@ pub(crate) enum ProducerCheck {
 /// Parses the transaction marker of a control batch, whether or not it is flagged transactional. Returns
 /// `None` for a data batch, an empty batch or a batch without a producer ID.
 #[inline]
-pub(crate) fn marker_of(batch: &Batch<'_>) -> Result<Option<EndMarker>, kseg_format::DecodeError> {
+pub fn marker_of(batch: &Batch<'_>) -> Result<Option<EndMarker>, kseg_format::DecodeError> {
     let header = batch.header();
     if !header.is_control() || header.producer_id().is_none_or(|id| id.get() < 0) {
         return Ok(None);

@@ -238,11 +238,13 @@ impl ProducerEntry {
         self.transaction_start.is_none() && now_ms.wrapping_sub(self.last_timestamp) >= expiration_ms
     }
 
-    pub(crate) fn raw_epoch(&self) -> i16 {
+    /// Returns the epoch as it is stored.
+    pub fn raw_epoch(&self) -> i16 {
         self.epoch
     }
 
-    pub(crate) fn raw_coordinator_epoch(&self) -> i32 {
+    /// Returns the coordinator epoch as it is stored.
+    pub fn raw_coordinator_epoch(&self) -> i32 {
         self.coordinator_epoch
     }
 

@@ -225,7 +225,7 @@ fn damage_that_recovery_has_passed_is_repaired_once_there_is_space() {
         store.close().unwrap();
 
         let backend = kseg_io_backends::StdBackend::new();
-        let report = kseg_log::verify::Verifier::new(&backend).directory(&disk.path("store")).unwrap();
+        let report = kseg_repair::Verifier::new(&backend).directory(&disk.path("store")).unwrap();
         assert!(report.findings.is_empty(), "{:?}", report.findings);
     }
 }

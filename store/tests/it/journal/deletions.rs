@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
-use kseg_log::repair::Repair;
+use kseg_repair::Repair;
 use kseg_store::{Durability, Error, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use super::{ROOT, SMALL, has_journal, losses};

@@ -9,7 +9,7 @@ use kseg_io_backends::internal::env;
 use kseg_io_backends::{
     Backend, Call, Fault, Faulty, IoError, Loss, Metered, Namespace, OpenHow, PowerLoss, RawFile,
 };
-use kseg_log::verify::{Problem, Verifier};
+use kseg_repair::{Problem, Verifier};
 use kseg_store::{
     Ack, Codec, Durability, ErrorKind, Partition, ReadOnlyPartition, Record, Result, StoredRecord,
     TopicConfig,

@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use kseg_format::Batches;
 use kseg_io_backends::{Backend, Loss, PowerLoss};
-use kseg_log::repair::{Plan, Repair, StepKind};
-use kseg_log::verify::{Problem, Verifier};
+use kseg_repair::{Plan, Problem, Repair, StepKind, Verifier};
 use kseg_store::{Partition, Record, Result, Store, StoreBuilder, TopicConfig};
 
 use crate::losses::remove_evidence;

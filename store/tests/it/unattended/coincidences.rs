@@ -6,9 +6,8 @@ use std::time::UNIX_EPOCH;
 use kseg_io_backends::internal::env;
 use kseg_io_backends::{Call, Fault, Faulty};
 use kseg_log::read::ReadError;
-use kseg_log::repair::Repair;
-use kseg_log::verify::{Problem, Verifier};
 use kseg_log::{Log, Offset};
+use kseg_repair::{Problem, Repair, Verifier};
 use kseg_store::{Durability, ErrorKind};
 use parking_lot::Mutex;
 

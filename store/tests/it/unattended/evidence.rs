@@ -6,9 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::executor::block_on;
 use kseg_format::{LeaderEpoch, Origin, testing};
 use kseg_io_backends::{Call, Fault, Faulty, Moment, Watched};
-use kseg_log::repair::Repair;
-use kseg_log::verify::Verifier;
 use kseg_log::{Log, LogDir, LogDirOptions, TopicPartition};
+use kseg_repair::{Repair, Verifier};
 use kseg_store::ErrorKind;
 
 use super::*;

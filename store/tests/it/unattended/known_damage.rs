@@ -1,7 +1,7 @@
 //! Damage that waits for its repair.
 
 use kseg_io_backends::Faulty;
-use kseg_log::repair::Repair;
+use kseg_repair::Repair;
 use kseg_store::Health;
 
 use super::*;

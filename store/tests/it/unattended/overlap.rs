@@ -1,8 +1,7 @@
 //! Plain copies that have caught a compaction.
 
-use kseg_log::repair::StepKind;
-use kseg_log::repair::unattended::repair_store;
-use kseg_log::verify::Verifier;
+use kseg_repair::internal::unattended::repair_store;
+use kseg_repair::{StepKind, Verifier};
 
 use super::*;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use kseg_io_backends::{Call, Fault, Faulty};
-use kseg_log::repair::Repair;
 use kseg_log::{LogDir, LogDirOptions};
+use kseg_repair::Repair;
 use kseg_store::{ErrorKind, Health};
 
 use super::*;

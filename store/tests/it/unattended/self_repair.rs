@@ -3,8 +3,7 @@
 use futures::StreamExt;
 use futures::executor::block_on;
 use kseg_io_backends::{Call, Fault, Faulty};
-use kseg_log::repair::{Repair, StepKind};
-use kseg_log::verify::Verifier;
+use kseg_repair::{Repair, StepKind, Verifier};
 use kseg_store::Health;
 
 use super::*;

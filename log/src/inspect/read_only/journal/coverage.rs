@@ -10,7 +10,7 @@ use crate::files::chunk::{Chunk, ChunkKind};
 
 /// The offsets of a partition's chunks, each with its place in the journal if the caller needs that.
 #[derive(Clone, Debug)]
-pub(crate) struct PlacedCoverage<Place> {
+pub struct PlacedCoverage<Place> {
     /// Ascending ranges. The offsets between them were either synced in their segment or lost to damage.
     runs: Vec<(Range<Offset>, Place)>,
     /// The offsets of the chunks in damaged frames, as far as they are known.
@@ -20,7 +20,7 @@ pub(crate) struct PlacedCoverage<Place> {
 }
 
 /// The offsets of a partition's chunks. Consecutive ones form one run.
-pub(crate) type Coverage = PlacedCoverage<()>;
+pub type Coverage = PlacedCoverage<()>;
 
 impl<Place> Default for PlacedCoverage<Place> {
     fn default() -> Self {
@@ -73,12 +73,12 @@ impl<Place: Copy + PartialEq> PlacedCoverage<Place> {
     }
 
     /// Returns the range from the first readable offset to the last.
-    pub(crate) fn offsets(&self) -> Range<Offset> {
+    pub fn offsets(&self) -> Range<Offset> {
         self.runs.first().map_or(Offset::ZERO, |(first, _)| first.start)..self.last_run().end
     }
 
     /// Returns the offsets after the last gap or change of place.
-    pub(crate) fn last_run(&self) -> Range<Offset> {
+    pub fn last_run(&self) -> Range<Offset> {
         self.runs.last().map(|(last, _)| last.clone()).unwrap_or_default()
     }
 
@@ -89,17 +89,17 @@ impl<Place: Copy + PartialEq> PlacedCoverage<Place> {
 }
 
 impl Coverage {
-    pub(crate) fn add_lost(&mut self, offsets: Range<Offset>) {
+    pub fn add_lost(&mut self, offsets: Range<Offset>) {
         self.lost.push((offsets, ()));
     }
 
     /// Returns the offsets that a replay appends to a log that ends at `end`.
-    pub(crate) fn restored_after(&self, end: Offset) -> impl Iterator<Item = Range<Offset>> {
+    pub fn restored_after(&self, end: Offset) -> impl Iterator<Item = Range<Offset>> {
         self.after(end).iter().map(move |(run, ())| run.start.max(end)..run.end)
     }
 
     /// Returns the offsets that such a replay has no records for.
-    pub(crate) fn lost_after(&self, mut end: Offset) -> Vec<Range<Offset>> {
+    pub fn lost_after(&self, mut end: Offset) -> Vec<Range<Offset>> {
         let mut gaps = Vec::new();
         for run in self.restored_after(end) {
             if end < run.start {

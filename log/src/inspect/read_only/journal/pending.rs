@@ -15,11 +15,11 @@ use crate::own_files::PENDING;
 
 /// The file that holds a partition's journalled records until its log can be opened.
 #[derive(Debug, Default)]
-pub(crate) struct PendingFile {
-    pub(crate) path: PathBuf,
-    pub(crate) coverage: Coverage,
+pub struct PendingFile {
+    pub path: PathBuf,
+    pub coverage: Coverage,
     /// The position of the first damage, and a replacement file with the intact batches.
-    pub(crate) salvaged: Option<(u64, Vec<u8>)>,
+    pub salvaged: Option<(u64, Vec<u8>)>,
     /// The end offset and bytes of each batch, by base offset.
     pub(super) batches: BTreeMap<Offset, (Offset, Bytes)>,
     /// The offset below which batches are not kept.
@@ -27,17 +27,14 @@ pub(crate) struct PendingFile {
 }
 
 impl PendingFile {
-    pub(crate) fn read(backend: &dyn Backend, folder: &Path) -> Result<Option<PendingFile>, IoError> {
+    pub fn read(backend: &dyn Backend, folder: &Path) -> Result<Option<PendingFile>, IoError> {
         PendingFile::read_at(backend, folder.join(PENDING))
     }
 
     /// Reads the file in `folder` if it only continues the log, as after a kill during a truncation.
     ///
     /// The next open applies such a file without a loss.
-    pub(crate) fn read_continuation(
-        backend: &dyn Backend,
-        folder: &Path,
-    ) -> Result<Option<PendingFile>, IoError> {
+    pub fn read_continuation(backend: &dyn Backend, folder: &Path) -> Result<Option<PendingFile>, IoError> {
         let Some(pending) = PendingFile::read(backend, folder)? else { return Ok(None) };
         let Some((root, _)) = locate(folder) else { return Ok(None) };
         if pending.salvaged.is_some() || !pending.has_all_batches() {
@@ -90,7 +87,7 @@ impl PendingFile {
     }
 
     /// Returns the file that a replay of the journal in `root` would write to `folder`.
-    pub(crate) fn preview(backend: &dyn Backend, root: &Path, folder: &Path) -> Result<PendingFile, IoError> {
+    pub fn preview(backend: &dyn Backend, root: &Path, folder: &Path) -> Result<PendingFile, IoError> {
         let mut backlog = Backlog::of(key(backend, folder)?.map(|key| (key, Offset::ZERO)));
         backlog.read_journal(backend, root)?;
 
@@ -132,19 +129,19 @@ impl PendingFile {
     }
 
     /// Returns the first batch that is completely within `offsets`, with its own offsets.
-    pub(crate) fn first_within(&self, offsets: Range<Offset>) -> Option<(Range<Offset>, &[u8])> {
+    pub fn first_within(&self, offsets: Range<Offset>) -> Option<(Range<Offset>, &[u8])> {
         let (&base, (end, bytes)) = self.batches.range(offsets.start..).next()?;
         (*end <= offsets.end).then_some((base..*end, bytes))
     }
 
     /// Returns the end of the batch that has both `offset` and earlier offsets, if there is one.
-    pub(crate) fn end_of_batch_across(&self, offset: Offset) -> Option<Offset> {
+    pub fn end_of_batch_across(&self, offset: Offset) -> Option<Offset> {
         let (_, &(end, _)) = self.batches.range(..offset).next_back()?;
         (end > offset).then_some(end)
     }
 
     /// Returns the records in the file that the partition in `folder` lacks.
-    pub(crate) fn missing(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<Missing>, IoError> {
+    pub fn missing(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<Missing>, IoError> {
         Missing::find(backend, active_segment(backend, folder)?.as_ref(), &self.coverage)
     }
 }

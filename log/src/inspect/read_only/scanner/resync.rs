@@ -42,23 +42,24 @@ struct Run {
 }
 
 /// The unverified claims of the invalid batch at a scanner's position.
-pub(crate) struct Claims {
-    pub(crate) header: Option<BatchHeader>,
+#[derive(Debug)]
+pub struct Claims {
+    pub header: Option<BatchHeader>,
     /// The position at which the batch ends according to its length field.
-    pub(crate) end: u64,
+    pub end: u64,
     /// The batch's offsets, if they are possible.
-    pub(crate) offsets: Option<Range<i64>>,
+    pub offsets: Option<Range<i64>>,
 }
 
 /// Returns the offsets of a batch. The header of a compressed v0 or v1 message has only the last one.
 #[inline]
-pub(crate) fn span(header: &BatchHeader) -> Range<i64> {
+pub fn span(header: &BatchHeader) -> Range<i64> {
     let last = header.last_offset();
     header.base_offset().unwrap_or(last).get()..last.get().saturating_add(1)
 }
 
 /// Returns the number of offsets in [`span`].
-pub(crate) fn width(header: &BatchHeader) -> i64 {
+pub fn width(header: &BatchHeader) -> i64 {
     i64::from(header.last_offset_delta()) + 1
 }
 
@@ -104,7 +105,7 @@ impl Scanner {
 
     /// Returns whether `offsets` are after the last valid batch and before the next segment.
     #[inline]
-    pub(crate) fn fits(&self, offsets: &Range<i64>) -> bool {
+    pub fn fits(&self, offsets: &Range<i64>) -> bool {
         offsets.start >= self.floor
             && !offsets.is_empty()
             && self.next_base.is_none_or(|next| offsets.end <= next)
@@ -112,7 +113,7 @@ impl Scanner {
 
     /// Returns the header at `at` if its batch is complete and matches its checksum.
     #[inline]
-    pub(crate) fn checked(&mut self, at: u64) -> Result<Option<BatchHeader>> {
+    pub fn checked(&mut self, at: u64) -> Result<Option<BatchHeader>> {
         match Batch::parse(self.file.at_least(at, BatchHeader::MAX_LEN)?) {
             Ok(batch) => Ok(batch.verify().is_ok().then_some(*batch.header())),
             Err(_) => self.checked_in_pieces(at),
@@ -137,7 +138,7 @@ impl Scanner {
         }
     }
 
-    pub(crate) fn claims(&mut self) -> Result<Claims> {
+    pub fn claims(&mut self) -> Result<Claims> {
         let bytes = self.file.bytes(self.position, BatchHeader::MAX_LEN)?;
         let (header, length) = (BatchHeader::read(bytes).ok(), u32::from_be_bytes(field(bytes, LENGTH)));
         let offsets = header
@@ -148,7 +149,7 @@ impl Scanner {
     }
 
     /// Returns the position of the next batch.
-    pub(crate) fn resume(&mut self, claims: &Claims) -> Result<Option<u64>> {
+    pub fn resume(&mut self, claims: &Claims) -> Result<Option<u64>> {
         let (header, declared) = (claims.header, self.position..claims.end);
         let claimed_end = claims.offsets.as_ref().map(|offsets| offsets.end);
         let follower = self.candidate(declared.end)?.map(|next| span(&next).start);
@@ -245,7 +246,7 @@ impl Scanner {
     }
 
     /// Returns the first batch that starts in `range` and has possible offsets and a valid checksum.
-    pub(crate) fn find(&mut self, mut range: Range<u64>) -> Result<Option<(u64, BatchHeader)>> {
+    pub fn find(&mut self, mut range: Range<u64>) -> Result<Option<(u64, BatchHeader)>> {
         let offsets = self.floor..=self.ceiling();
         while !range.is_empty() {
             let prefixes = self.file.at_least(range.start, HEADER_UP_TO_MAGIC)?.windows(HEADER_UP_TO_MAGIC);

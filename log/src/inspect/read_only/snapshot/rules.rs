@@ -117,7 +117,7 @@ fn has_lost_seal(files: &Files, manifest: &Manifest) -> Result<bool> {
 
 impl DirSnapshot {
     /// Returns whether a store's list of topics fails its checksum. The user accepts an edit by deleting the manifest.
-    pub(crate) fn has_altered_topics(&self) -> bool {
+    pub fn has_altered_topics(&self) -> bool {
         let stored = &self.stored;
         stored.manifest.is_store
             && (stored.is_valid || stored.is_cleared)
@@ -179,7 +179,7 @@ impl DirSnapshot {
     /// Returns the recovery points of the partitions that have none of the sorted `folders`.
     ///
     /// A store has no such points. Its manifest decides which partitions must exist, and its checkpoints can list deleted ones.
-    pub(crate) fn checkpointed_without_folder(&self, folders: &[Folder]) -> Vec<(TopicPartition, Offset)> {
+    pub fn checkpointed_without_folder(&self, folders: &[Folder]) -> Vec<(TopicPartition, Offset)> {
         let has_folder =
             |key: &TopicPartition| folders.binary_search_by(|folder| folder.partition.cmp(key)).is_ok();
         let points = self.checkpoint(RECOVERY_POINTS).ok().filter(|_| !self.stored.manifest.is_store);
@@ -191,7 +191,7 @@ impl DirSnapshot {
     /// Returns the latest claim about a partition, even if a full disk has left the open store without its seal.
     ///
     /// Such a claim can explain a gap. It cannot prove a loss, because an earlier release removes the seal too.
-    pub(crate) fn recorded_claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
+    pub fn recorded_claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
         let stored = &self.stored;
         if stored.is_sealed || stored.is_damaged || !stored.manifest.is_store || self.is_closed() {
             return self.claim(partition);
@@ -358,7 +358,7 @@ pub(crate) fn log_start(
 ///
 /// If each claimed segment has its size, a segment that starts inside another one was merged into it, and one beyond the
 /// end belongs to an earlier topic or to records that a crash has dropped. A clean shutdown leaves no swap unfinished.
-pub(crate) fn take_left_over(claim: Option<&PartitionClaim>, entries: &mut Vec<Entry>) -> Vec<Entry> {
+pub fn take_left_over(claim: Option<&PartitionClaim>, entries: &mut Vec<Entry>) -> Vec<Entry> {
     let Some(PartitionClaim { offsets, segments: Some(claimed) }) = claim else { return Vec::new() };
     let parse =
         |entry: &Entry| parse_file_name(entry.name.to_str()?).filter(|file| file.suffix == Suffix::None);

@@ -6,7 +6,9 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use kseg_format::Offset;
 use kseg_io_backends::{Backend, Entry, IoError, Stat};
+use kseg_segment::{FileKind, FileName, Suffix, parse_file_name};
 
 use crate::sync::env;
 
@@ -16,10 +18,10 @@ const COARSE_TICK: Duration = Duration::from_secs(2);
 
 /// The state of a path at one moment. It differs after the file is written, replaced, created or removed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Stamp(Option<Stat>);
+pub struct Stamp(Option<Stat>);
 
 impl Stamp {
-    pub(crate) fn of(backend: &dyn Backend, path: &Path) -> Result<Stamp, IoError> {
+    pub fn of(backend: &dyn Backend, path: &Path) -> Result<Stamp, IoError> {
         match backend.names().stat(path) {
             Err(error) if error.kind() == ErrorKind::NotADirectory => Ok(Stamp(None)),
             stat => stat.map(Stamp),
@@ -40,7 +42,7 @@ impl Stamp {
     }
 
     /// Returns whether `later` is the same file, to which a writer has at most added bytes.
-    pub(crate) fn is_continued_by(&self, later: &Stamp) -> bool {
+    pub fn is_continued_by(&self, later: &Stamp) -> bool {
         let len = |stamp: &Stamp| stamp.0.map(|stat| stat.len);
         self.exists() == later.exists() && self.identity() == later.identity() && len(self) <= len(later)
     }
@@ -74,8 +76,27 @@ impl PartialEq for Stamp {
 pub struct FolderStamps(pub(crate) BTreeMap<OsString, Stamp>);
 
 impl FolderStamps {
+    /// Returns the files of the segment at `base`, and the base offset of the next one.
+    pub fn segment(&self, base: Offset) -> (Vec<(FileName, Stamp)>, Option<Offset>) {
+        let from = OsString::from(format!("{:020}", base.get()));
+        let mut files =
+            self.0.range(from..).filter_map(|(name, stamp)| Some((parse_file_name(name.to_str()?)?, *stamp)));
+
+        let own = files.clone().take_while(|(file, _)| file.offset == base).collect();
+        let next = files.find(|(file, _)| {
+            file.offset > base && (file.kind, file.suffix) == (FileKind::Log, Suffix::None)
+        });
+        (own, next.map(|(file, _)| file.offset))
+    }
+
+    /// Returns the base offset of the segment that the cleaner is writing.
+    pub fn being_cleaned(&self) -> Option<Offset> {
+        let mut files = self.0.keys().filter_map(|name| parse_file_name(name.to_str()?));
+        files.rfind(|file| file.suffix == Suffix::Cleaned).map(|file| file.offset)
+    }
+
     /// Lists `dir`, and returns its entries with their stamps.
-    pub(crate) fn list(backend: &dyn Backend, dir: &Path) -> Result<(Vec<Entry>, FolderStamps), IoError> {
+    pub fn list(backend: &dyn Backend, dir: &Path) -> Result<(Vec<Entry>, FolderStamps), IoError> {
         let entries = backend.names().list(dir)?;
         let stamp = |entry: &Entry| {
             (entry.name.clone(), Stamp::of(backend, &dir.join(&entry.name)).unwrap_or_default())
@@ -95,7 +116,7 @@ impl FolderStamps {
         logs.all(|(name, stamp)| stamp.is_continued_by(&later.get(name)))
     }
 
-    pub(crate) fn get(&self, name: impl Into<OsString>) -> Stamp {
+    pub fn get(&self, name: impl Into<OsString>) -> Stamp {
         self.0.get(&name.into()).copied().unwrap_or_default()
     }
 }

@@ -66,7 +66,7 @@ pub struct LoadReport {
     /// The offsets of the damage that recovery has left in place, by the base offset of its segment and its position.
     pub(crate) kept_damage: BTreeMap<(Offset, u64), Range<Offset>>,
     /// The base offsets of the segments with such damage, or with the marker of an earlier run.
-    pub(crate) damaged_segments: BTreeSet<Offset>,
+    pub damaged_segments: BTreeSet<Offset>,
     /// Whether the folder has a `kseg-needs` file.
     pub(crate) has_needs: bool,
     /// The rolls whose segments may not have been synced.

@@ -1,0 +1,1 @@
+../../../log/tests/it/support.rs

@@ -1,0 +1,1 @@
+../../../io-backends/tests/support/sweep.rs
