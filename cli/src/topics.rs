@@ -337,8 +337,7 @@ impl Settings {
     /// Returns every key if `all` is set, and otherwise the keys with a configured value.
     fn of(topic: &Topic, config: &ResolvedConfig, all: bool) -> Settings {
         let mut settings = Settings { values: Vec::new(), incomplete: false };
-        let keys = config.effective().to_pairs().into_iter().map(|(key, _)| key);
-        for key in keys.chain(LogConfig::EXTRA_KEYS.iter().copied()) {
+        for (key, _) in config.effective().to_pairs() {
             let known = config.get(key);
             settings.incomplete |= known.is_none();
             let value = match known {

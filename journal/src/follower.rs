@@ -14,8 +14,6 @@ use crate::replay::{Event, Opened, Reader};
 const START: u64 = BLOCK as u64;
 
 /// A read position in a journal that may be written meanwhile. It keeps no file open.
-///
-/// [`poll`](Self::poll) stops at a damaged frame. [`poll_with_losses`](Self::poll_with_losses) reports it.
 #[derive(Debug, Default)]
 pub struct Follower {
     files: [Option<Progress>; 2],
@@ -104,9 +102,26 @@ impl Follower {
     /// It returns every entry that was committed before the call, unless a checkpoint has freed it. It can also return one
     /// whose commit is in progress. If the files are replaced, it starts again.
     ///
+    /// It reports a damaged frame and its lost entries once, and continues after it.
+    ///
+    /// `reached` is a [mark](crate::Journal::mark) from before the call. A recent frame after that mark can be unfinished,
+    /// so damage there counts as the end.
+    ///
     /// # Errors
     /// Fails if a file cannot be read. The call can be repeated.
     pub fn poll(
+        &mut self,
+        backend: &dyn Backend,
+        dir: &Path,
+        reached: Option<Mark>,
+        mut each: impl FnMut(Event<'_>, Location),
+    ) -> Result<(), IoError> {
+        self.read_new(backend, dir, OnDamage::Report { reached }, &mut each)
+    }
+
+    /// Works like [`poll`](Self::poll), but stops at a damaged frame, so that the entries show one moment.
+    #[doc(hidden)]
+    pub fn poll_until_damage(
         &mut self,
         backend: &dyn Backend,
         dir: &Path,
@@ -117,23 +132,6 @@ impl Follower {
                 each(entry, location);
             }
         })
-    }
-
-    /// Works like [`poll`](Self::poll), but reports a damaged frame and its lost entries once, and continues after it.
-    ///
-    /// `reached` is a [mark](crate::Journal::mark) from before the call. A recent frame after that mark can be unfinished,
-    /// so damage there counts as the end.
-    ///
-    /// # Errors
-    /// The same as [`poll`](Self::poll).
-    pub fn poll_with_losses(
-        &mut self,
-        backend: &dyn Backend,
-        dir: &Path,
-        reached: Option<Mark>,
-        mut each: impl FnMut(Event<'_>, Location),
-    ) -> Result<(), IoError> {
-        self.read_new(backend, dir, OnDamage::Report { reached }, &mut each)
     }
 
     fn read_new(
@@ -229,7 +227,10 @@ impl Follower {
             let Some(damaged) = reader.damage_at(position, end_min)? else { return Ok(()) };
             debug_assert!(damaged.end > position);
 
-            each(Event::Damage { path: &reader.path, position, ends_early: false }, locate(&(0..0)));
+            each(
+                Event::Damage { path: &reader.path, position, ends_early: false, is_last_frame: false },
+                locate(&(0..0)),
+            );
             if let Some((header, frame)) = &damaged.corrected {
                 for entry in header.entries(frame) {
                     each(Event::LostEntry(&frame[entry.clone()]), locate(&entry));

@@ -10,7 +10,7 @@ use crate::claim::{Claim, Claimed};
 use crate::closed::ClosedJournal;
 use crate::file::{FILE_NAMES, JournalFile};
 use crate::sync::{Mutex, OnceLock};
-use crate::{Error, Event, Journal, Mark, replay, replay_with_losses};
+use crate::{Error, Event, Journal, Mark, replay};
 
 /// The files that mark a data directory of `kseg-log`, whose own journal has the same file names.
 const LOG_DIR_FILES: [&str; 4] =
@@ -284,14 +284,14 @@ fn check_frames(backend: &dyn Backend, dir: &Path, claimed: Claimed) -> Result<b
     }
 
     let mut is_torn = false;
-    replay_with_losses(backend, dir, |event| match event {
-        Event::Damage { path, position, .. } => Err(lost(path, position)),
+    replay(backend, dir, |event| match event {
+        Event::Damage { path, position, is_last_frame: false, .. } => Err(lost(path, position)),
         // A power loss can undo the latest claims, and a journal from before 0.2 has none.
         Event::InvalidLastFrame { path, position, was_complete, may_be_torn, .. } => {
             is_torn = if claimed == Claimed::Nothing { !was_complete } else { may_be_torn };
             if is_torn { Ok(()) } else { Err(lost(path, position)) }
         }
-        Event::Entry(_) | Event::LostEntry(_) => Ok(()),
+        Event::Entry(_) | Event::LostEntry(_) | Event::Damage { .. } => Ok(()),
     })?;
     Ok(is_torn)
 }
@@ -299,7 +299,7 @@ fn check_frames(backend: &dyn Backend, dir: &Path, claimed: Claimed) -> Result<b
 fn lost(path: &Path, position: u64) -> IoError {
     let cause = format!(
         "missing or damaged at position {position}, so nothing was applied; restore the file, or compare your files with the \
-         entries of `replay_with_losses` and then call `remove`"
+         entries of `replay` and then call `remove`"
     );
     IoError::new("replay", path, io::Error::new(io::ErrorKind::InvalidData, cause))
         .with_verdict(Verdict::Damaged)

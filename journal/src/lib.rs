@@ -9,7 +9,7 @@
 //! | Open, change and close your files | [`Journaled`], [`Target`], [`Error`] |
 //! | Commit and free entries yourself | [`Journal::create`], [`Journal::commit`], [`Journal::recycle`], [`Journal::checkpoint`] |
 //! | Run recovery yourself | [`replay()`], [`Event`], [`remove`], [`exists`] |
-//! | Detect and describe a loss | [`Mark`], [`replay_with_losses`] |
+//! | Detect and describe a loss | [`Mark`], [`Event`] |
 //! | Read from another process | [`Follower`], [`Location`] |
 //!
 //! The README lists the steps for a [`Journal`], the limits of damage detection, and the file format.
@@ -36,7 +36,7 @@ pub use follower::{Follower, Location};
 pub use journal::Journal;
 pub use journaled::{Journaled, Target};
 pub use mark::Mark;
-pub use replay::{Event, replay, replay_with_losses};
+pub use replay::{Event, replay};
 
 /// The items that only other kseg crates use. They can change in any release.
 #[doc(hidden)]

@@ -29,8 +29,10 @@ pub enum Event<'a> {
         position: u64,
         /// Whether the file only lacks its last frames, as an older copy of it does. Only a replay sets it.
         ends_early: bool,
+        /// Whether it is the frame that an [`InvalidLastFrame`](Event::InvalidLastFrame) has just described.
+        is_last_frame: bool,
     },
-    /// A last frame that was damaged after its commit, or torn by a power loss. Only from [`replay_with_losses`].
+    /// A last frame that was damaged after its commit, or torn by a power loss.
     #[non_exhaustive]
     InvalidLastFrame {
         /// The journal file.
@@ -44,7 +46,7 @@ pub enum Event<'a> {
         /// Whether a power loss could have left these bytes. With `was_complete`, that takes a coincidence.
         may_be_torn: bool,
     },
-    /// The probable contents of an entry in the frame that was just reported. Only from [`replay_with_losses`].
+    /// The probable contents of an entry in the frame that was just reported.
     ///
     /// All entries of a frame are reported if one changed bit or a changed header explains its checksum. Use them to
     /// describe the loss. Do not apply them, because other damage can look the same.
@@ -53,10 +55,10 @@ pub enum Event<'a> {
 
 /// Calls `each` with the entries of the journal in `dir`, in commit order, and with any damage between them.
 ///
-/// An invalid last frame counts as damage unless it looks like a torn write.
+/// An invalid last frame also counts as damage, unless it looks like a torn write. Ignore events that you do not know.
 ///
 /// Changes nothing, and does nothing if there is no journal. Next to a running writer it may miss entries that are
-/// committed or freed during the call.
+/// committed or freed during the call, and the frame that is being written can appear invalid.
 ///
 /// # Errors
 /// The first error of `each`, or of reading the files.
@@ -65,31 +67,23 @@ pub fn replay<E: From<IoError>>(
     dir: &Path,
     mut each: impl FnMut(Event<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
-    replay_with_losses(backend, dir, |event| match event {
-        Event::Entry(_) | Event::Damage { .. } => each(event),
-        Event::InvalidLastFrame { path, position, was_complete: true, .. } => {
-            each(Event::Damage { path, position, ends_early: false })
+    let mut each = |event: Event<'_>| {
+        each(event)?;
+        match event {
+            Event::InvalidLastFrame { path, position, was_complete: true, .. } => {
+                each(Event::Damage { path, position, ends_early: false, is_last_frame: true })
+            }
+            _ => Ok(()),
         }
-        Event::InvalidLastFrame { .. } | Event::LostEntry(_) => Ok(()),
-    })
-}
+    };
 
-/// Works like [`replay`], but describes every invalid last frame, and reports lost entries. Ignore events that you do not know.
-///
-/// Next to a running writer, the frame that is being written can appear invalid.
-///
-/// # Errors
-/// The same as [`replay`].
-pub fn replay_with_losses<E: From<IoError>>(
-    backend: &dyn Backend,
-    dir: &Path,
-    mut each: impl FnMut(Event<'_>) -> Result<(), E>,
-) -> Result<(), E> {
     let (mut readers, mut absent) = (Vec::new(), None);
     for path in FILE_NAMES.map(|name| dir.join(name)) {
         match Opened::at(backend, &path)? {
             Opened::Valid(reader) => readers.push(reader),
-            Opened::Damaged => each(Event::Damage { path: &path, position: 0, ends_early: false })?,
+            Opened::Damaged => {
+                each(Event::Damage { path: &path, position: 0, ends_early: false, is_last_frame: false })?
+            }
             Opened::Absent => absent = Some(path),
         }
     }
@@ -101,7 +95,7 @@ pub fn replay_with_losses<E: From<IoError>>(
         && matches!(Opened::at(backend, &first)?, Opened::Absent)
         && exists(0)?
     {
-        each(Event::Damage { path: &first, position: 0, ends_early: false })?;
+        each(Event::Damage { path: &first, position: 0, ends_early: false, is_last_frame: false })?;
     }
     // Both are checked again, because a running writer may be creating or removing the journal.
     if let (Some(path), [Reader { file, header, extent: Some(_), .. }]) = (&absent, &readers[..])
@@ -110,7 +104,7 @@ pub fn replay_with_losses<E: From<IoError>>(
         && matches!(Opened::at(backend, path)?, Opened::Absent)
         && matches!(read_header(&**file)?, Some((_, Some(_))))
     {
-        each(Event::Damage { path, position: 0, ends_early: false })?;
+        each(Event::Damage { path, position: 0, ends_early: false, is_last_frame: false })?;
     }
     readers.sort_by_key(|reader| reader.header);
     // The first frame of the newer file shows where the older one must end.
@@ -227,7 +221,12 @@ impl Reader {
                     let bytes = &frame.stored;
                     each(Event::InvalidLastFrame { path, position, bytes, was_complete, may_be_torn })?
                 }
-                _ => each(Event::Damage { path, position, ends_early: next.is_none() && invalid.is_none() })?,
+                _ => each(Event::Damage {
+                    path,
+                    position,
+                    ends_early: next.is_none() && invalid.is_none(),
+                    is_last_frame: false,
+                })?,
             }
 
             if let Some((header, frame)) = invalid.and_then(|frame| frame.corrected) {

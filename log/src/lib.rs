@@ -54,6 +54,7 @@ mod kafka;
 mod api;
 mod embedded;
 mod error;
+mod extensible;
 mod files;
 #[cfg(any(doc, doctest))]
 pub mod guides;

@@ -4,7 +4,7 @@
 pub const MAX_SEGMENT_SIZE: u64 = i32::MAX as u64;
 
 /// The settings of a segment, fixed when it is opened. The field docs name the corresponding Kafka topic
-/// settings.
+/// settings. End a literal with `..Default::default()`, because releases add fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentConfig {
     /// The number of appended bytes that must be exceeded before the next index entry is added
@@ -22,6 +22,20 @@ pub struct SegmentConfig {
     /// The maximum decompressed size of a batch in bytes. It applies to lookups by timestamp and to reads of
     /// compressed legacy batches. Default: `i32::MAX`, the largest possible batch.
     pub decompressed_limit: usize,
+    /// Whether the segment uses few resources, for programs with many partitions. Default: `false`.
+    ///
+    /// | While the segment is active | Default, as in Kafka | Lean |
+    /// |---|---|---|
+    /// | Index files | Are sparse files of the maximum size | Grow with their entries |
+    /// | The `.log` file after repeated large flushes with direct I/O | Has its exact length | Can end with zeros, which saves a write |
+    /// | The descriptor and any maps | Stay open | Are closed near the limits of the process, and reopened on demand |
+    #[doc(hidden)]
+    pub is_lean: bool,
+    /// Whether a call fails if a full disk refuses the file of an index. By default, the index then stays in memory.
+    ///
+    /// Set it if you can free space for the file, because other processes take a missing index for damage.
+    #[doc(hidden)]
+    pub requires_index_files: bool,
 }
 
 impl Default for SegmentConfig {
@@ -32,6 +46,8 @@ impl Default for SegmentConfig {
             preallocate: None,
             roll_jitter_ms: 0,
             decompressed_limit: i32::MAX as usize,
+            is_lean: false,
+            requires_index_files: false,
         }
     }
 }

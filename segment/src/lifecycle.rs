@@ -201,7 +201,7 @@ impl Segment {
         self.log.rest() || had_indexes
     }
 
-    /// Frees the descriptor and index cache of an active [lean](Self::lean) segment, unless it is in use. Does nothing for
+    /// Frees the descriptor and index cache of an active [lean](crate::SegmentConfig::is_lean) segment, unless it is in use. Does nothing for
     /// other segments.
     ///
     /// Appended batches are synced first. If that fails, the file stays open and the next append or flush returns the

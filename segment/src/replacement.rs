@@ -52,8 +52,8 @@ impl Replacement {
             backend.names().remove(&dir.join(file_name(base, kind, Suffix::Cleaned)))?;
         }
         // The swap renames the index files, so a full disk must fail their creation.
-        let segment =
-            Segment::create_as(backend, dir, base, Suffix::Cleaned, config, now_ms)?.requiring_index_files();
+        let config = SegmentConfig { is_lean: false, requires_index_files: true, ..config };
+        let segment = Segment::create_as(backend, dir, base, Suffix::Cleaned, config, now_ms)?;
         // Only a hint, so errors are ignored.
         drop(segment.log.open()?.file().submit(Op::Advise { range: 0..0, how: Advice::Background }).wait());
         Ok(Replacement { segment, aborted: 0, ticket: None, advised: AtomicU64::new(0) })

@@ -146,15 +146,27 @@ impl Segment {
         new: bool,
     ) -> Segment {
         let path = |kind| dir.join(file_name(base, kind, suffix));
-        Segment {
+        let mut offset = LazyIndex::new(backend.clone(), path(FileKind::OffsetIndex), base);
+        let mut time = LazyIndex::new(backend.clone(), path(FileKind::TimeIndex), base);
+
+        if config.is_lean {
+            offset.grow_on_demand();
+            time.grow_on_demand();
+        }
+        if config.requires_index_files {
+            offset.require_file();
+            time.require_file();
+        }
+
+        let segment = Segment {
             base,
             backend: backend.clone(),
             config,
             log: Arc::new(log),
             fullness: Fullness::new(),
             indexes: IndexCell::new(Indexes {
-                offset: LazyIndex::new(backend.clone(), path(FileKind::OffsetIndex), base),
-                time: LazyIndex::new(backend.clone(), path(FileKind::TimeIndex), base),
+                offset,
+                time,
                 active: new,
                 closed: false,
                 unsynced: AtomicBool::new(false),
@@ -179,38 +191,11 @@ impl Segment {
             has_stopped_early: AtomicBool::new(false),
             has_dense_index: AtomicBool::new(false),
             next_append: AtomicU64::new(if new { base.get() as u64 } else { NEXT_UNKNOWN }),
+        };
+        if segment.config.is_lean {
+            segment.log.set_lean(segment.config.preallocate.is_some());
         }
-    }
-
-    /// Makes a segment that was just created or opened use few resources, for programs with many partitions.
-    ///
-    /// | while the segment is active | default, as in Kafka | lean |
-    /// |---|---|---|
-    /// | index files | sparse files of the maximum size | grow with their entries |
-    /// | `.log` file after repeated large flushes with direct I/O | has its exact length | can end with zeros, which saves a write |
-    /// | descriptor and any maps | stay open | closed by [`suspend`](Self::suspend) or near the limits of the process, and reopened on demand |
-    #[must_use]
-    #[doc(hidden)]
-    pub fn lean(self) -> Segment {
-        let mut indexes = self.indexes_mut();
-        indexes.offset.grow_on_demand();
-        indexes.time.grow_on_demand();
-        drop(indexes);
-        self.log.set_lean(self.config.preallocate.is_some());
-        self
-    }
-
-    /// Makes a call fail if a full disk refuses the file of an index. By default, the index then stays in memory.
-    ///
-    /// Use this if you can free space for the file, because other processes take a missing index for damage.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn requiring_index_files(self) -> Segment {
-        let mut indexes = self.indexes_mut();
-        indexes.offset.require_file();
-        indexes.time.require_file();
-        drop(indexes);
-        self
+        segment
     }
 
     /// Returns the base offset: the number in the file names, and a lower bound on the segment's offsets.

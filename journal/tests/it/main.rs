@@ -36,7 +36,7 @@ fn read(backend: &dyn Backend) -> (Vec<u8>, Vec<u64>) {
                 numbers.push(bytes[0]);
             }
             Event::Damage { position, .. } => damage.push(position),
-            _ => unreachable!("there are no other events"),
+            _ => {}
         }
         Ok::<_, IoError>(())
     });
@@ -139,7 +139,7 @@ fn losses_with(disk: &PowerLoss, bytes: &[u8]) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
     copy.names().write(&root().join(FILE_NAMES[0]), bytes, true).unwrap();
 
     let (mut frames, mut entries, mut damage) = (Vec::new(), Vec::new(), Vec::new());
-    let replayed = kseg_journal::replay_with_losses(&copy, root(), |event| {
+    let replayed = kseg_journal::replay(&copy, root(), |event| {
         match event {
             Event::InvalidLastFrame { bytes, position, was_complete, .. } => {
                 frames.push(bytes.to_vec());
@@ -278,7 +278,9 @@ fn a_follower_sees_each_entry_once_and_notices_freed_ones() {
         journal.recycle_after(6 * BLOCK as u64);
         for number in first..first + 20 {
             journal.commit(&entry(number)).unwrap();
-            follower.poll(&*disk, root(), |bytes, location| seen.push((bytes[0], location))).unwrap();
+            follower
+                .poll_until_damage(&*disk, root(), |bytes, location| seen.push((bytes[0], location)))
+                .unwrap();
             let newest = [seen[seen.len() - 1].1];
             assert_eq!(follower.read(&*disk, root(), &newest).unwrap(), Some(entry(number)));
             journal.recycle(nothing_to_sync).unwrap();
@@ -292,7 +294,7 @@ fn a_follower_sees_each_entry_once_and_notices_freed_ones() {
         kseg_journal::remove(&*disk, root()).unwrap();
     }
     assert!(seen.iter().map(|(number, _)| *number).eq(0..40));
-    follower.poll(&*disk, root(), |_, _| panic!("there is no journal")).unwrap();
+    follower.poll_until_damage(&*disk, root(), |_, _| panic!("there is no journal")).unwrap();
     assert!(seen.iter().all(|(_, location)| !follower.holds(*location)));
 }
 
@@ -313,7 +315,9 @@ fn a_follower_keeps_the_order_if_the_writer_overtakes_it() {
         });
         let (mut follower, mut seen) = (kseg_journal::Follower::default(), Vec::new());
         for backend in [&watched as &dyn Backend, &*disk] {
-            follower.poll(backend, root(), |bytes, location| seen.push((bytes[0], location))).unwrap();
+            follower
+                .poll_until_damage(backend, root(), |bytes, location| seen.push((bytes[0], location)))
+                .unwrap();
         }
         let held = seen.iter().filter(|(_, location)| follower.holds(*location)).map(|(number, _)| *number);
         assert_eq!(Vec::from_iter(held), read(&*disk).0, "{before} commits, then up to {during}");
@@ -329,7 +333,9 @@ fn a_follower_reports_a_changed_bit_in_either_file_and_continues() {
             journal.commit(&[number; 100]).unwrap();
         }
         let mut places = Vec::new();
-        kseg_journal::Follower::default().poll(&*disk, root(), |_, place| places.push(place)).unwrap();
+        kseg_journal::Follower::default()
+            .poll_until_damage(&*disk, root(), |_, place| places.push(place))
+            .unwrap();
         assert_ne!(places[0].file_name(), places[5].file_name());
 
         let path = root().join(places[damaged].file_name());
@@ -346,7 +352,7 @@ fn a_follower_reports_a_changed_bit_in_either_file_and_continues() {
                 Event::LostEntry(entry) => seen.push(format!("lost {}", entry[0])),
                 _ => seen.push("damage".to_owned()),
             };
-            follower.poll_with_losses(&*disk, root(), Some(journal.mark()), note).unwrap();
+            follower.poll(&*disk, root(), Some(journal.mark()), note).unwrap();
         }
 
         let expected = "0 1 2 3 4 5".replace(&damaged.to_string(), &format!("damage lost {damaged}"));
@@ -354,7 +360,7 @@ fn a_follower_reports_a_changed_bit_in_either_file_and_continues() {
 
         disk.names().write(&path, &intact, true).unwrap();
         let mut restored = Vec::new();
-        follower.poll(&*disk, root(), |entry, _| restored.push(entry[0])).unwrap();
+        follower.poll_until_damage(&*disk, root(), |entry, _| restored.push(entry[0])).unwrap();
         assert_eq!(restored, [0, 1, 2, 3, 4, 5]);
     }
 }
@@ -372,7 +378,7 @@ fn a_follower_reports_a_mark_beyond_the_file_once() {
     let mut is_damage = Vec::new();
     for _ in 0..2 {
         let note = |event: Event<'_>, _| is_damage.push(matches!(event, Event::Damage { .. }));
-        follower.poll_with_losses(&*disk, root(), mark, note).unwrap();
+        follower.poll(&*disk, root(), mark, note).unwrap();
     }
     assert_eq!(is_damage, [false, true]);
 }

@@ -262,9 +262,11 @@ impl World {
         let backend = &*self.backend;
         let _ = kseg_journal::exists(backend, root());
         let _ = kseg_journal::internal::unsynced_ranges(backend, &root().join(FILE_NAMES[caller.key]));
-        let _ = kseg_journal::replay_with_losses(backend, root(), |_| Ok::<_, IoError>(()));
+        let _ = kseg_journal::replay(backend, root(), |_| Ok::<_, IoError>(()));
         let _ = caller.mark.map(|mark| mark.find_lost_file(backend, root()));
-        let _ = caller.follower.poll(backend, root(), |entry, at| caller.seen.push((entry.to_vec(), at)));
+        let _ = caller
+            .follower
+            .poll_until_damage(backend, root(), |entry, at| caller.seen.push((entry.to_vec(), at)));
 
         for (entry, location) in &caller.seen {
             if let Ok(Some(bytes)) = caller.follower.read(backend, root(), &[*location]) {
@@ -309,6 +311,10 @@ impl World {
         let mut values = self.counters.with(|model| model.synced);
 
         let replayed = kseg_journal::replay(&disk, root(), |event| {
+            if matches!(event, Event::InvalidLastFrame { .. } | Event::LostEntry(_)) {
+                // A frame that was complete is also reported as damage.
+                return Ok(());
+            }
             let Event::Entry(&[key, value, kind, ..]) = event else { panic!("{event:?} after {loss:?}") };
             let key = usize::from(key);
             let is_gone = value <= before.freed[key] || before.refused.contains(&(key, value));

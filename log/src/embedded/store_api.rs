@@ -38,9 +38,7 @@ pub use crate::inspect::record_reader::files::FileSource;
 pub use crate::kafka::dir::move_folder::move_entry;
 use crate::kafka::dir::{LogDir, LogDirOptions, TopicSurvey};
 use crate::kafka::partition::Log;
-pub use crate::kafka::partition::batch_writer::{
-    options_for_topic, set_splitting, split_overhead, untracked_writer,
-};
+pub use crate::kafka::partition::batch_writer::options_for_topic;
 pub use crate::kafka::partition::cleaner_checkpoint::with_cleaner_checkpoint;
 use crate::kafka::partition::flush_together::{Include, flush_together, sync_folders_together};
 pub use crate::kafka::partition::headroom::SEGMENTS_PER_FREE_SPACE;

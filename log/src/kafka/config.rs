@@ -2,7 +2,6 @@
 
 mod broker;
 mod cluster;
-mod extra_keys;
 mod folder_ids;
 pub(crate) mod folders;
 pub(crate) mod resolved;
@@ -16,7 +15,6 @@ use kseg_format::TimestampType;
 
 pub use broker::BrokerConfig;
 pub use cluster::{AssignedReplica, ClusterMetadata, NodeAssignment};
-pub(crate) use extra_keys::RECORD_SIZE_MAX;
 pub(crate) use resolved::pairs;
 pub use resolved::{ConfigOrigin, ResolvedConfig};
 pub use resolver::ConfigResolver;
@@ -137,6 +135,15 @@ pub struct LogConfig {
     pub leader_replication_throttled_replicas: ThrottledReplicas,
     /// The replicas throttled on the follower. Has no effect in kseg. Default: empty.
     pub follower_replication_throttled_replicas: ThrottledReplicas,
+    /// The largest record that a leader accepts in a compressed batch, in bytes. A lower value makes it decompress each such batch
+    /// once more. Default: 2147483639. Range: 1 to 2147483639.
+    pub max_decompressed_message_bytes: i32,
+    /// The delay of uploads to tiered storage, in ms. Has no effect in kseg. Default: 0. Range: -1 and up.
+    pub remote_copy_lag_ms: i64,
+    /// The delay of uploads to tiered storage, in bytes. Has no effect in kseg. Default: -1. Range: -1 and up.
+    pub remote_copy_lag_bytes: i64,
+    /// Whether share groups may use the topic as a dead-letter queue. Has no effect in kseg. Default: false.
+    pub errors_deadletterqueue_group_enable: bool,
     /// What the other fields cannot show. It is public only so that `..LogConfig::default()` compiles.
     #[doc(hidden)]
     pub marks: KeyMarks,
@@ -153,13 +160,16 @@ pub struct KeyMarks {
 
 const _: () = assert!(LogConfig::KEYS.len() <= u64::BITS as usize);
 
-/// Returns the bit of `key` in [`KeyMarks`], or 0 if it has no field.
+/// Returns the bit of `key` in [`KeyMarks`], or 0 if it is unknown.
 fn bit(key: &str) -> u64 {
     LogConfig::KEYS.iter().position(|known| *known == key).map_or(0, |index| 1 << index)
 }
 
 /// The default of `message.timestamp.after.max.ms`.
 pub(crate) const FUTURE_LIMIT_MS: i64 = 60 * 60 * 1000;
+
+/// The default and the largest value of `max.decompressed.message.bytes`. It is the size limit of a Java array.
+const RECORD_SIZE_MAX: i32 = i32::MAX - 8;
 
 impl Default for LogConfig {
     fn default() -> LogConfig {
@@ -198,6 +208,10 @@ impl Default for LogConfig {
             remote_log_delete_on_disable: false,
             leader_replication_throttled_replicas: ThrottledReplicas::default(),
             follower_replication_throttled_replicas: ThrottledReplicas::default(),
+            max_decompressed_message_bytes: RECORD_SIZE_MAX,
+            remote_copy_lag_ms: 0,
+            remote_copy_lag_bytes: -1,
+            errors_deadletterqueue_group_enable: false,
             marks: KeyMarks::default(),
         }
     }
@@ -213,7 +227,7 @@ impl LogConfig {
     pub const STORE_MAX_BYTES: &'static str = "kseg.max.bytes";
 
     /// Parses a configuration from key-value pairs. Missing keys keep their defaults, and the last value of a
-    /// repeated key wins. The [`EXTRA_KEYS`](Self::EXTRA_KEYS) are checked, but not kept.
+    /// repeated key wins.
     ///
     /// # Errors
     /// Fails on the first unknown key, invalid value or conflict between keys.
@@ -331,6 +345,9 @@ impl LogConfig {
         at_least("min.insync.replicas", self.min_insync_replicas, 1)?;
         at_least("local.retention.ms", self.local_retention_ms, -2)?;
         at_least("local.retention.bytes", self.local_retention_bytes, -2)?;
+        between("max.decompressed.message.bytes", self.max_decompressed_message_bytes, 1, RECORD_SIZE_MAX)?;
+        at_least("remote.copy.lag.ms", self.remote_copy_lag_ms, -1)?;
+        at_least("remote.copy.lag.bytes", self.remote_copy_lag_bytes, -1)?;
         if self.remote_storage_enable && !tiered {
             return Err(ConfigError::invalid(
                 "remote.storage.enable",
@@ -359,6 +376,12 @@ impl LogConfig {
         self.internal_segment_bytes.unwrap_or(self.segment_bytes)
     }
 
+    /// Returns `max_decompressed_message_bytes`, unless it has its default.
+    pub(crate) fn record_size_max(&self) -> Option<usize> {
+        let bytes = self.max_decompressed_message_bytes;
+        usize::try_from(bytes).ok().filter(|_| bytes < RECORD_SIZE_MAX)
+    }
+
     /// Returns the retention size limit in bytes, or `None` if unlimited.
     pub fn retention_size_max(&self) -> Option<u64> {
         u64::try_from(self.retention_bytes).ok()
@@ -376,21 +399,6 @@ impl LogConfig {
         if bound <= 0 { 0 } else { i64::from(random >> 1) % bound }
     }
 
-    /// Formats settings as one line, sorted by key. Values of unknown keys are redacted because they may be
-    /// secrets.
-    pub fn loggable<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
-        let sorted: std::collections::BTreeMap<&str, &str> = pairs.into_iter().collect();
-        let shown: Vec<String> = sorted
-            .into_iter()
-            .map(|(key, value)| {
-                let shown =
-                    if Self::KEYS.contains(&key) || extra_keys::contains(key) { value } else { "(redacted)" };
-                format!("{key}={shown}")
-            })
-            .collect();
-        format!("{{{}}}", shown.join(", "))
-    }
-
     /// The keys that Kafka 4.0 removed.
     const REMOVED_KEYS: [&str; 3] =
         ["message.timestamp.difference.max.ms", "message.format.version", "message.downconversion.enable"];
@@ -399,8 +407,7 @@ impl LogConfig {
         let allowed = if Self::REMOVED_KEYS.contains(&key) {
             "Kafka 4.0 removed it".to_owned()
         } else {
-            broker::topic_key_hint(key)
-                .unwrap_or_else(|| nearest(key, &[Self::KEYS, Self::EXTRA_KEYS].concat()))
+            broker::topic_key_hint(key).unwrap_or_else(|| nearest(key, Self::KEYS))
         };
         ConfigError::UnknownKey { key: key.to_owned(), value: value.to_owned(), allowed }
     }
@@ -459,13 +466,14 @@ fn between(key: &str, value: i32, least: i32, most: i32) -> Result<(), ConfigErr
 macro_rules! keys {
     ($($key:literal => $field:ident,)*) => {
         impl LogConfig {
-            /// The names of all keys that have a field, in the order of Kafka's documentation.
+            /// The names of all keys, in the order of Kafka's documentation.
             pub const KEYS: &'static [&'static str] = &[$($key),*];
 
             fn parse_field(&mut self, key: &str, value: &str) -> Result<(), ConfigError> {
                 match key {
                     $($key => self.$field = read(key, value)?,)*
-                    _ => extra_keys::check(key, value)?,
+                    Self::STORE_MAX_BYTES => at_least(key, read::<i64>(key, value)?, -1)?,
+                    _ => return Err(Self::unknown(key, value)),
                 }
                 Ok(())
             }
@@ -532,6 +540,10 @@ keys! {
     "remote.log.delete.on.disable" => remote_log_delete_on_disable,
     "leader.replication.throttled.replicas" => leader_replication_throttled_replicas,
     "follower.replication.throttled.replicas" => follower_replication_throttled_replicas,
+    "max.decompressed.message.bytes" => max_decompressed_message_bytes,
+    "remote.copy.lag.ms" => remote_copy_lag_ms,
+    "remote.copy.lag.bytes" => remote_copy_lag_bytes,
+    "errors.deadletterqueue.group.enable" => errors_deadletterqueue_group_enable,
 }
 
 #[cfg(test)]

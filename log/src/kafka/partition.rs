@@ -154,8 +154,6 @@ pub(crate) struct Inner {
     pub(crate) config: Versioned<Arc<LogConfig>>,
     /// A copy of `max.message.bytes` that can be read without a lock.
     pub(crate) batch_size_max: AtomicU64,
-    /// The value of `max.decompressed.message.bytes`. It changes only under the write lock of `config`.
-    record_size_max: AtomicU64,
     /// The log's offsets. The lock is never held across I/O.
     pub(crate) marks: Versioned<Marks>,
     /// The copy-on-write segment list. Readers must load `marks` first and this list second. That order is
@@ -488,8 +486,18 @@ impl Inner {
         segment_config(&self.config())
     }
 
+    /// Returns the settings of a segment that can become the active one.
+    pub(crate) fn writable_segment_config(&self) -> SegmentConfig {
+        SegmentConfig {
+            is_lean: self.opens_lean_segments(),
+            // Only a store manages the space itself. It has a reserve for these files.
+            requires_index_files: self.scheduler.holds_removals(),
+            ..self.segment_config()
+        }
+    }
+
     pub(crate) fn new_segment(&self, base: Offset) -> Result<Arc<Segment>> {
-        let config = self.segment_config();
+        let config = self.writable_segment_config();
         self.adopt_new_segment(Segment::create(
             self.backend.clone(),
             &self.dir,
@@ -503,14 +511,7 @@ impl Inner {
     fn adopt_new_segment(&self, segment: kseg_segment::Result<Segment>) -> Result<Arc<Segment>> {
         // This precedes the publication of the segment, so a flush that sees the segment also sees the change.
         self.note_dir_change();
-        Ok(self.share_segment(segment.map_err(|e| self.wrap(e))?))
-    }
-
-    /// Prepares a new or reopened segment for the segment list.
-    pub(crate) fn share_segment(&self, segment: Segment) -> Arc<Segment> {
-        let segment = if self.opens_lean_segments() { segment.lean() } else { segment };
-        // Only a store manages the space itself. It has a reserve for these files.
-        Arc::new(if self.scheduler.holds_removals() { segment.requiring_index_files() } else { segment })
+        Ok(Arc::new(segment.map_err(|e| self.wrap(e))?))
     }
 
     pub(crate) fn opens_lean_segments(&self) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kseg_format::Offset;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered, PowerLoss};
-use kseg_segment::{Error, FileKind, Segment};
+use kseg_segment::{Error, FileKind, Segment, SegmentConfig};
 
 use crate::own_process::passed_in_own_process;
 use crate::support::*;
@@ -28,8 +28,14 @@ fn fill(segment: &Segment, offsets: std::ops::Range<i64>) {
 
 /// Returns a lean segment with an entry for each batch but the first.
 fn filled(backend: Arc<dyn Backend>) -> Segment {
-    let created = Segment::create(backend, Path::new(DIR), Offset::ZERO, config(0, 1 << 20), 0);
-    let segment = created.expect("a new segment").lean();
+    let created = Segment::create(
+        backend,
+        Path::new(DIR),
+        Offset::ZERO,
+        SegmentConfig { is_lean: true, ..config(0, 1 << 20) },
+        0,
+    );
+    let segment = created.expect("a new segment");
     fill(&segment, 0..BATCHES);
     segment
 }
@@ -102,8 +108,14 @@ fn index_that_is_written_often_stays_open_and_is_still_repaired() {
     for (number, damage) in damages.into_iter().enumerate() {
         let dir = tempfile::tempdir().expect("a folder");
         let metered = Arc::new(Metered::new(kseg_io_backends::open("default").expect("a backend")));
-        let created = Segment::create(metered.clone(), dir.path(), Offset::ZERO, config(0, 1 << 20), 0);
-        let segment = created.expect("a new segment").lean();
+        let created = Segment::create(
+            metered.clone(),
+            dir.path(),
+            Offset::ZERO,
+            SegmentConfig { is_lean: true, ..config(0, 1 << 20) },
+            0,
+        );
+        let segment = created.expect("a new segment");
         let paths = ROLES.map(|role| segment.path().with_extension(role));
         let contents = || paths.each_ref().map(|file| std::fs::read(file).expect("an index"));
 

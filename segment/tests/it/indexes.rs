@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kseg_format::Offset;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered};
-use kseg_segment::{Error, FileKind, Segment};
+use kseg_segment::{Error, FileKind, Segment, SegmentConfig};
 
 use crate::support::*;
 
@@ -190,8 +190,14 @@ fn lean_rebuild_leaves_no_unused_space() {
 }
 
 fn lean(backend: Arc<dyn Backend>, interval: u32) -> Segment {
-    let segment = Segment::create(backend, Path::new(DIR), Offset::ZERO, config(interval, 1 << 20), 0);
-    segment.expect("a new segment").lean()
+    let segment = Segment::create(
+        backend,
+        Path::new(DIR),
+        Offset::ZERO,
+        SegmentConfig { is_lean: true, ..config(interval, 1 << 20) },
+        0,
+    );
+    segment.expect("a new segment")
 }
 
 #[test]

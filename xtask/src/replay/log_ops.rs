@@ -47,15 +47,7 @@ pub(crate) fn open(backend: &Arc<dyn Backend>, time: &Arc<Time>, op: Fields<'_>)
     options.producer_expiration_ms = op.long_or("producerExpirationMs", 86_400_000);
     options.verify_transactions = op.bool_or("verification", false);
 
-    let log = Log::open_replica(dir, OpenOptions { caller_stores_offsets: true, ..options })?;
-    log.limit_record_size(record_limit(op));
-    Ok(log)
-}
-
-/// Returns `max.decompressed.message.bytes`, which [`config`] checks but does not keep.
-fn record_limit(op: Fields<'_>) -> usize {
-    let value = op.get("config").and_then(|config| config.get("max.decompressed.message.bytes"));
-    value.and_then(|value| value.to_string().trim_matches('"').parse().ok()).unwrap_or(usize::MAX)
+    Ok(Log::open_replica(dir, OpenOptions { caller_stores_offsets: true, ..options })?)
 }
 
 fn config(op: Fields<'_>) -> Result<LogConfig, Failure> {
@@ -91,7 +83,6 @@ pub(crate) fn on_log(log: &Log, op: Fields<'_>, guard: Option<VerificationGuard>
         "retain" => Ok(json!({"deleted": log.delete_old_segments()?.deleted})),
         "config" => {
             log.update_config(config(op)?)?;
-            log.limit_record_size(record_limit(op));
             Ok(json!({}))
         }
         "epoch" => {

@@ -11,7 +11,7 @@ use crate::embedded::store_api::{StoreDir, StoreLog};
 use crate::error::Result;
 use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::partition::Log;
-use crate::kafka::partition::batch_writer::{BatchWriter, options_for_topic, untracked_writer};
+use crate::kafka::partition::batch_writer::{BatchWriter, WriterOptions, options_for_topic};
 use crate::kafka::partition::read::Isolation;
 use crate::runtime::{ManualClock, ManualScheduler};
 
@@ -78,7 +78,10 @@ impl Fixture {
     /// Returns a writer with a record of `size` bytes for each of `times`.
     pub(crate) fn writer_at(&self, index: usize, size: usize, times: &[i64]) -> BatchWriter {
         let log = &self.logs[index];
-        let mut writer = untracked_writer(log.clone(), options_for_topic(&log.config(), 1 << 20));
+        let mut writer = BatchWriter::new(
+            log.clone(),
+            WriterOptions { is_tracked: false, ..options_for_topic(&log.config(), 1 << 20) },
+        );
         for &time in times {
             assert!(writer.try_buffer(Some(Timestamp::new(time)), None, Some(&vec![7; size]), &[]).unwrap());
         }

@@ -272,9 +272,11 @@ impl DirInner {
                 persist_marked(backend, &path, &*backend.open(&path, OpenHow::Write)?, range)?;
             }
         }
-        kseg_journal::replay_with_losses(backend, &self.path, |event| match event {
+        kseg_journal::replay(backend, &self.path, |event| match event {
             Event::Entry(entry) => replay.add(entry),
-            Event::Damage { path, position, .. } => replay.damage(path, &format!("at position {position}")),
+            Event::Damage { path, position, is_last_frame: false, .. } => {
+                replay.damage(path, &format!("at position {position}"))
+            }
             Event::InvalidLastFrame { path, position, bytes, .. } => {
                 replay.drop_last_frame(path, position, bytes)
             }
@@ -474,7 +476,7 @@ impl Replay<'_> {
 
         let mut releases = BTreeMap::new();
         let mut entries = 0;
-        kseg_journal::replay_with_losses(&*self.dir.options.backend, &self.dir.path, |event| {
+        kseg_journal::replay(&*self.dir.options.backend, &self.dir.path, |event| {
             if let Event::Entry(entry) = event {
                 entries += 1;
                 let found = Chunk::all(entry).filter(|chunk| chunk.kind == ChunkKind::Release);

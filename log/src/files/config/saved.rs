@@ -20,6 +20,14 @@ use crate::kafka::config::resolved::{
 use crate::own_files;
 
 pub(crate) const CONFIG_FILE: &str = own_files::CONFIG;
+
+/// The keys in which a partition follows its topic unless it sets them.
+const ALWAYS_INHERITED: [&str; 4] = [
+    "max.decompressed.message.bytes",
+    "remote.copy.lag.ms",
+    "remote.copy.lag.bytes",
+    "errors.deadletterqueue.group.enable",
+];
 const VERSION: u32 = 1;
 /// The shortest retention time that is saved among the directory defaults.
 const SAVED_RETENTION_MS_MIN: i64 = 7 * 24 * 60 * 60 * 1000;
@@ -103,6 +111,8 @@ impl Entry {
         now: Option<&BrokerState>,
     ) -> Settings {
         let mut base = LogConfig::default().settings();
+        // The entries that 0.1.5 has stored do not list these keys as inherited, although they are.
+        base.retain(|key, _| !ALWAYS_INHERITED.contains(&key.as_str()));
         if let Some(topic) = local_topic {
             base.retain(|key, _| !is_protective(key, topic));
             // Earlier releases did not list this key as inherited, and followed only a limit above Kafka's.

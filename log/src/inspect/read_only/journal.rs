@@ -102,7 +102,7 @@ impl Damage {
             ..Damage::default()
         };
         match *event {
-            Event::Damage { path, position, ends_early, .. } => {
+            Event::Damage { path, position, ends_early, is_last_frame: false, .. } => {
                 Some(Damage { may_be_unwritten: ends_early, ..at(path, position) })
             }
             Event::InvalidLastFrame { path, position, was_complete, may_be_torn, .. } => Some(Damage {
@@ -134,7 +134,7 @@ impl Damage {
     /// Returns the first frame of the journal in `root` that was committed and is unreadable. Does not decode the entries.
     pub(crate) fn find_lost_frame(backend: &dyn Backend, root: &Path) -> Result<Option<Damage>, IoError> {
         let mut found = Vec::new();
-        kseg_journal::replay_with_losses(backend, root, |event| {
+        kseg_journal::replay(backend, root, |event| {
             found.extend(Damage::of(&event));
             Ok::<_, IoError>(())
         })?;
@@ -197,7 +197,7 @@ impl Summary {
     /// Summarizes the journal in `root` without the cache.
     pub(crate) fn scan(backend: &dyn Backend, root: &Path) -> Result<Summary, IoError> {
         let mut summary = Summary::default();
-        kseg_journal::replay_with_losses(backend, root, |event| {
+        kseg_journal::replay(backend, root, |event| {
             summary.add(root, event);
             Ok::<_, IoError>(())
         })?;

@@ -66,7 +66,7 @@ impl JournalIndex {
         mut each: impl FnMut(Key),
     ) -> Result<(), IoError> {
         let discards = self.follower.discards();
-        let polled = self.follower.poll(backend, root, |entry, location| {
+        let polled = self.follower.poll_until_damage(backend, root, |entry, location| {
             add_entry(&mut self.partitions, entry, location, &mut each);
         });
 
@@ -82,7 +82,7 @@ impl JournalIndex {
         reached: Option<Mark>,
     ) -> Result<(), IoError> {
         let discards = self.follower.discards();
-        let polled = self.follower.poll_with_losses(backend, root, reached, |event, location| match event {
+        let polled = self.follower.poll(backend, root, reached, |event, location| match event {
             Event::Entry(entry) => add_entry(&mut self.partitions, entry, location, &mut drop),
             Event::Damage { .. } => self.damage.add_frame(location),
             Event::LostEntry(entry) => self.damage.add_entry(entry),

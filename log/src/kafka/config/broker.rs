@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::resolved::Settings;
-use super::{ConfigError, LogConfig, at_least, extra_keys, read};
+use super::{ConfigError, LogConfig, at_least, read};
+use crate::extensible::Extensible;
 
 /// The configuration of a data directory, using Kafka's broker keys.
 ///
@@ -43,6 +44,9 @@ pub struct BrokerConfig {
     pub transaction_max_timeout_ms: i32,
     /// Whether a transaction must be verified with its coordinator before its first append. Default: true.
     pub transaction_partition_verification_enable: bool,
+    /// Keeps a literal without `..` from compiling, so that releases can add fields.
+    #[doc(hidden)]
+    pub extensible: Extensible,
 }
 
 impl Default for BrokerConfig {
@@ -61,6 +65,7 @@ impl Default for BrokerConfig {
             producer_id_expiration_check_interval_ms: 600_000,
             transaction_max_timeout_ms: 900_000,
             transaction_partition_verification_enable: true,
+            extensible: Extensible::default(),
         }
     }
 }
@@ -99,13 +104,9 @@ const SYNONYMS: &[(&str, &[(&str, i64)])] = &[
     ("unclean.leader.election.enable", &[("unclean.leader.election.enable", 1)]),
     ("local.retention.ms", &[("log.local.retention.ms", 1)]),
     ("local.retention.bytes", &[("log.local.retention.bytes", 1)]),
-];
-
-/// The topic keys without a field, and their broker synonyms.
-const EXTRA_SYNONYMS: [(&str, &str); 3] = [
-    (extra_keys::RECORD_SIZE, extra_keys::RECORD_SIZE),
-    (extra_keys::COPY_LAG_MS, "log.remote.copy.lag.ms"),
-    (extra_keys::COPY_LAG_BYTES, "log.remote.copy.lag.bytes"),
+    ("max.decompressed.message.bytes", &[("max.decompressed.message.bytes", 1)]),
+    ("remote.copy.lag.ms", &[("log.remote.copy.lag.ms", 1)]),
+    ("remote.copy.lag.bytes", &[("log.remote.copy.lag.bytes", 1)]),
 ];
 
 const HOUR_MS: i64 = 60 * 60 * 1000;
@@ -204,11 +205,6 @@ impl BrokerConfig {
             errors.extend(result.err().filter(|error| !matches!(error, ConfigError::UnknownKey { .. })));
         }
         errors.extend(Self::from_pairs(valid).err());
-
-        for (key, name) in EXTRA_SYNONYMS {
-            let error = properties.get(name).and_then(|value| extra_keys::check(key, value).err());
-            errors.extend(error.map(|error| error.renamed(name)));
-        }
         errors
     }
 
@@ -296,12 +292,7 @@ impl BrokerConfig {
                 config.set_topic_default(key, name, unit, value.trim())?;
             }
         }
-        let mut settings = config.topic_defaults.explicit_settings();
-
-        for (key, name) in EXTRA_SYNONYMS {
-            settings.extend(properties.get(name).map(|value| (key.to_owned(), value.trim().to_owned())));
-        }
-        Ok(settings)
+        Ok(config.topic_defaults.explicit_settings())
     }
 
     fn is_synonym(key: &str) -> bool {

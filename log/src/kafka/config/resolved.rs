@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::{CleanupPolicy, LogConfig, RECORD_SIZE_MAX, extra_keys};
+use super::{CleanupPolicy, LogConfig};
 
 /// Configuration values by topic key.
 pub(crate) type Settings = BTreeMap<String, String>;
@@ -61,8 +61,6 @@ impl fmt::Display for ConfigOrigin {
 pub struct ResolvedConfig {
     known: BTreeMap<&'static str, (String, ConfigOrigin)>,
     effective: LogConfig,
-    /// The effective value of `max.decompressed.message.bytes`.
-    pub(crate) record_size_max: usize,
     missing: Vec<&'static str>,
     rejected: Vec<String>,
     withheld: Option<String>,
@@ -72,11 +70,8 @@ pub struct ResolvedConfig {
 pub(crate) const KAFKA_RETENTION_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 
 /// The default of every topic key.
-pub(super) static DEFAULTS: std::sync::LazyLock<Settings> = std::sync::LazyLock::new(|| {
-    let mut settings = LogConfig::default().settings();
-    settings.extend(extra_keys::DEFAULTS.map(|(key, value)| (key.to_owned(), value.to_owned())));
-    settings
-});
+pub(super) static DEFAULTS: std::sync::LazyLock<Settings> =
+    std::sync::LazyLock::new(|| LogConfig::default().settings());
 
 /// The defaults of a broker's topics, which also limit the age of records.
 pub(super) static BROKER_DEFAULTS: std::sync::LazyLock<Settings> = std::sync::LazyLock::new(|| {
@@ -98,12 +93,11 @@ impl ResolvedConfig {
         let mut resolved = ResolvedConfig {
             known: BTreeMap::new(),
             effective: LogConfig::default().without_unset(),
-            record_size_max: RECORD_SIZE_MAX,
             missing: Vec::new(),
             rejected: Vec::new(),
             withheld: None,
         };
-        for &key in LogConfig::KEYS.iter().chain(LogConfig::EXTRA_KEYS) {
+        for &key in LogConfig::KEYS {
             let found = layers.iter().rev().find_map(|layer| Some((layer.settings.get(key)?, layer.origin)));
             let Some((value, origin)) = found else { continue };
             // Most keys have the value that `effective` starts with, and need no parsing.
@@ -113,9 +107,6 @@ impl ResolvedConfig {
                 .then(|| resolved.effective.clone().with_pairs([(key, value.as_str())]))
                 .transpose()
             {
-                Ok(Some(_)) if key == extra_keys::RECORD_SIZE => {
-                    resolved.record_size_max = value.trim().parse().unwrap_or(RECORD_SIZE_MAX);
-                }
                 Ok(Some(config)) => resolved.effective = config,
                 Ok(None) => {}
                 Err(_) if key == TIERED => {}
@@ -254,10 +245,11 @@ impl ResolvedConfig {
                 warnings.push(format!("{key} has no effect: kseg has no replication or remote storage"));
             }
         }
-        for (key, default) in extra_keys::DEFAULTS {
-            let is_set =
-                self.get(key).is_some_and(|(value, from)| value != default && from >= ConfigOrigin::Topic);
-            if is_set && key != extra_keys::RECORD_SIZE {
+        for key in ["remote.copy.lag.ms", "remote.copy.lag.bytes", "errors.deadletterqueue.group.enable"] {
+            if self
+                .get(key)
+                .is_some_and(|(value, from)| value != DEFAULTS[key] && from >= ConfigOrigin::Topic)
+            {
                 warnings.push(format!("{key} has no effect: only a broker uses it"));
             }
         }

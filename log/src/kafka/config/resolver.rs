@@ -12,7 +12,7 @@ use super::folders::{folder_id, new_topics};
 use super::resolved::{BROKER_DEFAULTS, DEFAULTS, Layer, POLICY, Settings, TIERED, pairs};
 use super::sources::{BrokerSources, has_broker_files};
 use super::tiering::{Evidence, log_starts};
-use super::{ConfigOrigin, ConfigSources, LogConfig, RECORD_SIZE_MAX, ResolvedConfig};
+use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig};
 use crate::error::{ConfigError, Error, Result};
 use crate::files::config::folder_settings;
 use crate::files::config::folder_settings::FolderSettings;
@@ -68,7 +68,6 @@ pub struct ConfigResolver {
 /// The configuration of a log without a data directory.
 pub(crate) struct SingleLog {
     pub(crate) config: LogConfig,
-    pub(crate) record_size_max: usize,
     /// The settings to save in its folder, unless that is a broker's.
     pub(crate) settings: Option<FolderSettings>,
 }
@@ -248,7 +247,7 @@ impl ConfigResolver {
         }
         if !managed {
             let config = config.clone().with_pairs(pairs(&own))?;
-            return Ok(SingleLog { config, record_size_max: RECORD_SIZE_MAX, settings });
+            return Ok(SingleLog { config, settings });
         }
 
         let sources = ConfigSources { overrides: config.explicit_settings(), ..ConfigSources::default() };
@@ -260,7 +259,7 @@ impl ConfigResolver {
             tracing::warn!(dir = %folder.display(), "{warning}");
         }
         let config = resolved.effective().clone();
-        Ok(SingleLog { config, record_size_max: resolved.record_size_max, settings })
+        Ok(SingleLog { config, settings })
     }
 
     /// Returns whether the directory has a broker's files, or holds only a broker's topics.

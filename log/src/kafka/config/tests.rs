@@ -173,21 +173,6 @@ fn throttled_replica_lists_are_parsed() {
 }
 
 #[test]
-fn loggable_config_redacts_unknown_keys() {
-    let line = LogConfig::loggable([
-        ("retention.bytes", "100"),
-        ("unknown.topic.password", "secret"),
-        ("min.insync.replicas", "2"),
-        ("ssl.truststore.password", "hunter2"),
-    ]);
-    assert_eq!(
-        line,
-        "{min.insync.replicas=2, retention.bytes=100, ssl.truststore.password=(redacted), \
-         unknown.topic.password=(redacted)}"
-    );
-}
-
-#[test]
 fn every_key_survives_being_written_and_read() {
     let config = LogConfig {
         internal_segment_bytes: Some(512),

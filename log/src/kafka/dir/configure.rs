@@ -228,7 +228,6 @@ impl DirInner {
         log: &Log,
     ) -> Result<()> {
         let resolved = self.resolve(resolver, partition);
-        log.limit_record_size(resolved.record_size_max);
         log.update_config(resolved.effective().clone())
     }
 

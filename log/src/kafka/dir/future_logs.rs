@@ -131,7 +131,6 @@ impl DirInner {
         let id = self.topic_id(partition)?;
         self.config.lock().set_folder_id(partition, id);
         let log = Arc::new(self.open_at(&folder, options, self.shared.settings.recovery_mode())?);
-        log.limit_record_size(future.inner.record_size_max());
         log.update_high_watermark(future.high_watermark());
         self.logs.lock().insert(partition.clone(), log.clone());
         Ok(log)

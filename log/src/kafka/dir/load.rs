@@ -9,6 +9,7 @@ use std::sync::Arc;
 use kseg_format::{TopicPartition, Uuid};
 
 use super::LogDir;
+use crate::extensible::Extensible;
 use tracing::{error, info};
 
 use crate::embedded::hooks;
@@ -27,11 +28,19 @@ pub struct LoadOptions<'a> {
     pub is_stray: &'a (dyn Fn(&TopicPartition, Option<Uuid>) -> bool + Sync),
     /// A callback invoked on the loading thread after each attempt to open a log. Default: does nothing.
     pub progress: &'a (dyn Fn(LoadProgress<'_>) + Sync),
+    /// Keeps a literal without `..` from compiling, so that releases can add fields.
+    #[doc(hidden)]
+    pub extensible: Extensible,
 }
 
 impl Default for LoadOptions<'_> {
     fn default() -> Self {
-        LoadOptions { threads: 2, is_stray: &|_, _| false, progress: &|_| () }
+        LoadOptions {
+            threads: 2,
+            is_stray: &|_, _| false,
+            progress: &|_| (),
+            extensible: Extensible::default(),
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kseg_io_backends::Backend;
 
+use crate::extensible::Extensible;
 use crate::kafka::config::{BrokerConfig, ConfigSources, LogConfig};
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
@@ -67,6 +68,9 @@ pub struct LogDirOptions {
     /// The intervals of the periodic tasks, which a directory without replicas starts when it is opened. Its topic defaults
     /// are ignored in favour of `config`. Default: Kafka's intervals.
     pub background: BrokerConfig,
+    /// Keeps a literal without `..` from compiling, so that releases can add fields.
+    #[doc(hidden)]
+    pub extensible: Extensible,
 }
 
 /// Uses the backend of [`OpenOptions::default`].
@@ -105,6 +109,7 @@ impl LogDirOptions {
             protect_durable_records: false,
             sync_before_roll: false,
             background: BrokerConfig::default(),
+            extensible: Extensible::default(),
         }
     }
 

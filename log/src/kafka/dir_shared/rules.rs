@@ -25,7 +25,7 @@ pub(crate) struct DirRules {
     pub(crate) syncs_folder_on_roll: bool,
     /// An append writes a new leader epoch to its file first, so that a full disk refuses the append and not its flush.
     pub(crate) writes_epochs_before_batches: bool,
-    /// Segments are [lean](kseg_segment::Segment::lean).
+    /// Segments are [lean](kseg_segment::SegmentConfig::is_lean).
     pub(crate) has_lean_segments: bool,
 }
 

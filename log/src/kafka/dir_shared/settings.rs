@@ -58,7 +58,7 @@ impl DirSettings {
         self.recovery_mode().sync_before_roll
     }
 
-    /// Returns whether a segment that is opened now is [lean](kseg_segment::Segment::lean).
+    /// Returns whether a segment that is opened now is [lean](kseg_segment::SegmentConfig::is_lean).
     pub(crate) fn opens_lean_segments(&self) -> bool {
         match self.state.lock().phase {
             // A journal can have records for more partitions than the process has descriptors.

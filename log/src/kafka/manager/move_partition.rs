@@ -91,7 +91,6 @@ impl LogManager {
                 future.increment_log_start_offset(log.log_start_offset())?;
                 // The configuration may have changed since the copy began.
                 future.update_config((*log.config()).clone())?;
-                future.limit_record_size(log.inner.record_size_max());
                 future.keep_markers_from(log.markers_kept_from())?;
 
                 let moved = promoted.insert(target.inner.promote(partition)?);

@@ -25,7 +25,7 @@ use crate::kafka::producer::TransactionRequest;
 use crate::runtime::blocking::run_blocking;
 use crate::sync::note_drop;
 
-/// Options for a [`BatchWriter`].
+/// Options for a [`BatchWriter`]. End a literal with `..Default::default()`, because releases add fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriterOptions {
     /// The maximum batch size in bytes, including the header and before compression. Default: 16384.
@@ -42,6 +42,9 @@ pub struct WriterOptions {
     /// The leader epoch of the batches. The default, `None`, uses the log's latest epoch, or 0 if it has
     /// none. Setting a lower epoch removes all higher ones from the log's epoch history.
     pub leader_epoch: Option<LeaderEpoch>,
+    /// Whether a close fails while the writer has records. A store reports the outcome of each record itself.
+    #[doc(hidden)]
+    pub is_tracked: bool,
 }
 
 /// Returns the options for a batch of at most `batch_size` bytes that a topic stores as it is.
@@ -67,19 +70,6 @@ pub(crate) fn indexed_batch_size(config: &LogConfig) -> usize {
     usize::try_from(config.index_interval_bytes).unwrap_or(0).max(1 << 10)
 }
 
-/// Sets whether an uncompressed `writer` divides each of its writes into batches that suit the index.
-#[inline]
-pub fn set_splitting(writer: &mut BatchWriter, splits: bool) {
-    let splits = splits && writer.options.codec == Codec::None;
-    writer.split_above = if splits { indexed_batch_size(&writer.config.1) } else { usize::MAX };
-}
-
-/// Returns the size of the header that the next record of `writer` needs because it starts another batch, or 0.
-#[inline]
-pub fn split_overhead(writer: &BatchWriter) -> usize {
-    if writer.builder.last_batch_size() > writer.split_above { BATCH_OVERHEAD } else { 0 }
-}
-
 impl Default for WriterOptions {
     fn default() -> Self {
         WriterOptions {
@@ -88,6 +78,7 @@ impl Default for WriterOptions {
             codec: Codec::None,
             level: None,
             leader_epoch: None,
+            is_tracked: true,
         }
     }
 }
@@ -127,8 +118,6 @@ pub struct BatchWriter {
     buffer: BytesMut,
     /// The cached log configuration and its version.
     config: (u64, Arc<LogConfig>),
-    /// The value of `max.decompressed.message.bytes` at that version.
-    record_size_max: usize,
     /// The arrival time of the first buffered record, if any.
     since_ms: Option<i64>,
     limits: Limits,
@@ -150,17 +139,11 @@ enum Tracking {
     Never,
 }
 
-/// Creates a writer whose owner reports the records that a close leaves out.
-pub fn untracked_writer(log: Arc<Log>, options: WriterOptions) -> BatchWriter {
-    let mut writer = BatchWriter::new(log, options);
-    writer.tracking = Tracking::Never;
-    writer
-}
-
 /// The topic's rules, cached per batch. A record within them needs no further validation.
 #[derive(Debug)]
 struct Limits {
     batch_bytes: usize,
+    record_bytes: usize,
     recompresses: bool,
     key_required: bool,
     timestamps: RangeInclusive<i64>,
@@ -174,6 +157,7 @@ impl Limits {
         Limits {
             batch_bytes: usize::try_from(config.max_message_bytes.min(config.segment_size_max()))
                 .unwrap_or(0),
+            record_bytes: config.record_size_max().unwrap_or(usize::MAX),
             recompresses: config.compression_type.codec().is_some_and(|codec| codec != Codec::None),
             key_required: config.cleanup_policy.compact,
             timestamp_type: config.message_timestamp_type,
@@ -205,7 +189,6 @@ impl BatchWriter {
         let config = config_of(&log);
         BatchWriter {
             limits: Limits::new(&config.1, log.inner.clock.now_ms()),
-            record_size_max: log.inner.record_size_max(),
             log,
             options,
             builder,
@@ -214,7 +197,7 @@ impl BatchWriter {
             since_ms: None,
             last: None,
             split_above: usize::MAX,
-            tracking: Tracking::Empty,
+            tracking: if options.is_tracked { Tracking::Empty } else { Tracking::Never },
             discarded: 0,
         }
     }
@@ -285,7 +268,7 @@ impl BatchWriter {
         let compressed = self.options.codec != Codec::None || self.limits.recompresses;
         let expansion = if compressed { size / 5 + CODEC_FRAMING_MAX } else { 0 };
         if BATCH_OVERHEAD + size + expansion > self.limits.batch_bytes
-            || (compressed && size > self.record_size_max)
+            || (compressed && size > self.limits.record_bytes)
             || headers.len() > OwnedRecord::HEADERS_MAX
             || (self.limits.key_required && key.is_none())
             || timestamp.is_some_and(|timestamp| !self.limits.timestamps.contains(&timestamp.get()))
@@ -294,7 +277,7 @@ impl BatchWriter {
             self.validate(|alone| alone.append(timestamp, key, value, headers).map(drop))?;
         }
         let size_max = self.options.batch_size.min(self.limits.batch_bytes);
-        let header = split_overhead(self);
+        let header = self.split_overhead();
         if !self.builder.is_empty() && self.builder.uncompressed_size() + header + size > size_max {
             return Ok(false);
         }
@@ -318,6 +301,21 @@ impl BatchWriter {
             self.since_ms = Some(if lingers { self.log.inner.clock.now_ms() } else { i64::MIN });
         }
         Ok(true)
+    }
+
+    /// Sets whether an uncompressed writer divides each of its writes into batches that suit the index.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_splitting(&mut self, splits: bool) {
+        let splits = splits && self.options.codec == Codec::None;
+        self.split_above = if splits { indexed_batch_size(&self.config.1) } else { usize::MAX };
+    }
+
+    /// Returns the size of the header that the next record needs because it starts another batch, or 0.
+    #[doc(hidden)]
+    #[inline]
+    pub fn split_overhead(&self) -> usize {
+        if self.builder.last_batch_size() > self.split_above { BATCH_OVERHEAD } else { 0 }
     }
 
     /// Discards the buffered records. After a failed append, this also lets [`sync`](Self::sync) succeed again.
@@ -372,7 +370,6 @@ impl BatchWriter {
         let changed = self.config.0 != self.log.inner.config.version();
         if changed {
             self.config = config_of(&self.log);
-            self.record_size_max = self.log.inner.record_size_max();
         }
         changed
     }

@@ -5,12 +5,10 @@ use kseg_format::validate::ValidationError;
 use kseg_format::{Batches, Codec, LeaderEpoch, Origin, OwnedRecord, RecordBatchBuilder};
 
 use crate::error::{Error, PolicyReason, Result};
-use crate::kafka::config::RECORD_SIZE_MAX;
 use crate::kafka::partition::append::AppendInfo;
 use crate::kafka::partition::{Inner, Log};
 use crate::kafka::producer::TransactionRequest;
 use crate::own_files::POSITIONS_TOPIC;
-use crate::sync::Ordering;
 
 /// The default limit on a record that this crate compresses, unless `max.message.bytes` is larger.
 pub(super) const UNCOMPRESSED_BYTES: usize = 32 << 20;
@@ -48,26 +46,9 @@ impl Log {
 
         self.append_as_leader_in(batches, leader_epoch, Origin::Client, request)
     }
-
-    /// Makes a leader's appends reject a compressed batch that has a record of more than `bytes`. Each such batch is then
-    /// decompressed once more.
-    ///
-    /// This sets `max.decompressed.message.bytes` until the log is closed, or its directory applies the topic's configuration
-    /// again. It does not apply to a follower's appends or to records that the log already has.
-    pub fn limit_record_size(&self, bytes: usize) {
-        // A new version of the configuration makes each `BatchWriter` read the limit again.
-        let _config = self.inner.config.write();
-        // Relaxed: those writers take the lock first.
-        self.inner.record_size_max.store(bytes as u64, Ordering::Relaxed);
-    }
 }
 
 impl Inner {
-    pub(crate) fn record_size_max(&self) -> usize {
-        // Relaxed: the value publishes no other data.
-        self.record_size_max.load(Ordering::Relaxed) as usize
-    }
-
     /// Rejects a record that cannot be stored in a batch with `codec`, whatever its contents. Nothing is copied.
     #[cold]
     pub(super) fn check_before_copy(
@@ -95,10 +76,7 @@ impl Inner {
     fn check_uncompressed_size(&self, codec: Codec, record_size: usize, batch_size: usize) -> Result<()> {
         let batch_size_max = usize::try_from(self.batch_size_max()).unwrap_or(usize::MAX);
         if codec != Codec::None {
-            let limit = match self.record_size_max() {
-                RECORD_SIZE_MAX.. => batch_size_max.max(UNCOMPRESSED_BYTES),
-                chosen => chosen,
-            };
+            let limit = self.config().record_size_max().unwrap_or(batch_size_max.max(UNCOMPRESSED_BYTES));
             if record_size > limit {
                 return Err(self.invalid(ValidationError::RecordSize { size: record_size, limit }));
             }
@@ -119,10 +97,7 @@ impl Inner {
 
     /// Enforces `max.decompressed.message.bytes`, decompressing at most `batch_limit` bytes of each batch.
     pub(super) fn check_record_sizes(&self, batches: &[u8], batch_limit: usize) -> Result<()> {
-        match self.record_size_max() {
-            RECORD_SIZE_MAX.. => Ok(()),
-            limit => kseg_format::validate::check_record_sizes(batches, limit, batch_limit)
-                .map_err(|e| self.invalid(e)),
-        }
+        let Some(limit) = self.config.read().record_size_max() else { return Ok(()) };
+        kseg_format::validate::check_record_sizes(batches, limit, batch_limit).map_err(|e| self.invalid(e))
     }
 }

@@ -98,7 +98,11 @@ impl Inner {
 
     /// Works like [`new_segment`](Self::new_segment) after the sealed segment `obsolete`, even if the disk creates no file.
     pub(super) fn successor_of(&self, obsolete: &Segment, base: Offset) -> Result<Arc<Segment>> {
-        self.adopt_new_segment(obsolete.create_successor(base, self.segment_config(), self.clock.now_ms()))
+        self.adopt_new_segment(obsolete.create_successor(
+            base,
+            self.writable_segment_config(),
+            self.clock.now_ms(),
+        ))
     }
 
     /// Writes the snapshot at the segment `base` if its roll has left it out. Returns it if the disk is still full.

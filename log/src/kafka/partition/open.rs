@@ -58,10 +58,11 @@ use tracing::info;
 
 use crate::embedded::hooks;
 use crate::error::{Error, Result, refuse_newer};
+use crate::extensible::Extensible;
 use crate::files::config::folder_settings::FolderSettings;
 use crate::files::start_file::StartFile;
 use crate::files::state::Checkpoint;
-use crate::kafka::config::{ConfigResolver, LogConfig, RECORD_SIZE_MAX};
+use crate::kafka::config::{ConfigResolver, LogConfig};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
@@ -89,9 +90,8 @@ use crate::{file_limits, own_files};
 
 pub(crate) use self::gaps::check_end_of_rolling_log;
 use self::identity::identify;
-use self::replacements::Folder;
-use self::replacements::SegmentFile;
 pub use self::replacements::finish_folder;
+use self::replacements::{Folder, SegmentFile};
 pub use self::report::LoadReport;
 
 /// The lock file of a data directory.
@@ -138,6 +138,9 @@ pub struct OpenOptions {
     /// The open then trusts `clean`, `recovery_point` and `log_start_offset`, and the log has no `kseg-state` file. Set `clean`
     /// to `false` unless the last [`Log::close`] succeeded. As in Kafka, a close leaves the `.deleted` files to the next open.
     pub caller_stores_offsets: bool,
+    /// Keeps a literal without `..` from compiling, so that releases can add fields.
+    #[doc(hidden)]
+    pub extensible: Extensible,
 }
 
 impl OpenOptions {
@@ -157,6 +160,7 @@ impl OpenOptions {
             observer: None,
             decompressed_bytes_max: None,
             caller_stores_offsets: false,
+            extensible: Extensible::default(),
         }
     }
 }
@@ -264,7 +268,7 @@ impl Log {
         let is_start_unsynced = !options.clean && start_file.offset() > Some(options.log_start_offset);
         options.log_start_offset = options.log_start_offset.max(start_file.offset().unwrap_or(Offset::ZERO));
         let durable_end = takeover.as_ref().map_or(Offset::ZERO, |takeover| takeover.durable_end);
-        let (checkpoint, record_size_max, settings) =
+        let (checkpoint, settings) =
             apply_stored(dir, &partition, owner, durable_end, &mut options, &mut report)?;
         let is_damage = shared.as_ref().is_some_and(|dir| dir.settings.rules.invalid_epochs_are_damage);
         let epochs = read_epochs(&*options.backend, dir).map_err(|error| match error {
@@ -278,7 +282,7 @@ impl Log {
             options;
         let start = LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint };
         let observer = options.observer.take();
-        let folder = LockedFolder { partition, start_file, checkpoint, record_size_max, epochs, claim, lock };
+        let folder = LockedFolder { partition, start_file, checkpoint, epochs, claim, lock };
         let inner = Inner::new(dir, folder, options, mode, shared, removals);
         let resumed_at = inner.load_segments(start, mode, observer, &mut report)?;
 
@@ -381,8 +385,8 @@ fn prepare_folder(backend: &dyn Backend, dir: &Path, owner: Owner) -> Result<()>
     Ok(())
 }
 
-/// Applies the stored settings and offsets to `options`. Returns the log's own checkpoint, its limit for a record
-/// and the settings that it must save.
+/// Applies the stored settings and offsets to `options`. Returns the log's own checkpoint, and the
+/// settings that it must save.
 fn apply_stored(
     dir: &Path,
     partition: &TopicPartition,
@@ -390,15 +394,13 @@ fn apply_stored(
     durable_end: Offset,
     options: &mut OpenOptions,
     report: &mut LoadReport,
-) -> Result<(Option<Checkpoint>, usize, Option<FolderSettings>)> {
+) -> Result<(Option<Checkpoint>, Option<FolderSettings>)> {
     let mut tiered = options.config.remote_storage_enable;
-    let mut record_size_max = RECORD_SIZE_MAX;
     let mut settings = None;
     let checkpoint = match owner {
         Owner::Log => {
             let single = ConfigResolver::for_single_log(&*options.backend, dir, partition, &options.config)?;
-            (options.config, record_size_max, settings) =
-                (single.config, single.record_size_max, single.settings);
+            (options.config, settings) = (single.config, single.settings);
             checkpoint::remove_parent_marker(&*options.backend, dir, report)?;
             Some(Checkpoint::load(dir, partition, durable_end, options)?)
         }
@@ -411,7 +413,7 @@ fn apply_stored(
     if tiered {
         options.config.set_tiered();
     }
-    Ok((checkpoint, record_size_max, settings))
+    Ok((checkpoint, settings))
 }
 
 /// The locks of a partition folder, and the contents of its small files.
@@ -419,7 +421,6 @@ struct LockedFolder {
     partition: TopicPartition,
     start_file: StartFile,
     checkpoint: Option<Checkpoint>,
-    record_size_max: usize,
     epochs: LeaderEpochCache,
     claim: Box<dyn Held>,
     lock: Option<DirLock>,
@@ -444,7 +445,7 @@ impl Inner {
         shared: Option<Arc<DirShared>>,
         removals: Arc<Removals>,
     ) -> Arc<Self> {
-        let LockedFolder { partition, start_file, checkpoint, record_size_max, epochs, claim, lock } = folder;
+        let LockedFolder { partition, start_file, checkpoint, epochs, claim, lock } = folder;
         let zero =
             Mark { offset: Offset::ZERO, place: Some(LogPosition { segment: Offset::ZERO, position: 0 }) };
         // A data directory continues the evidence of a standalone log until its manifest has a claim, but does not start it.
@@ -465,7 +466,6 @@ impl Inner {
             scheduler: options.scheduler,
             producer_expiration_ms: options.producer_expiration_ms,
             batch_size_max: AtomicU64::new(batch_size_max(&options.config)),
-            record_size_max: AtomicU64::new(record_size_max as u64),
             config: Versioned::new(Arc::new(options.config.without_unset())),
             marks: Versioned::new(Marks {
                 log_start: options.log_start_offset,

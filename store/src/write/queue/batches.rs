@@ -4,9 +4,8 @@ use std::mem;
 use std::sync::Arc;
 
 use kseg_format::{BATCH_OVERHEAD, Codec, Timestamp};
-use kseg_log::internal::store::{
-    Buffered, StoreLog, options_for_topic, set_splitting, split_overhead, untracked_writer,
-};
+use kseg_log::append::WriterOptions;
+use kseg_log::internal::store::{Buffered, StoreLog, options_for_topic};
 use kseg_log::runtime::{Clock, SystemClock};
 use kseg_log::{BatchWriter, Log, LogConfig};
 
@@ -33,15 +32,15 @@ impl Batch {
     #[cold]
     fn new(log: &Arc<Log>, batch_size: usize) -> Batch {
         let made_for = (batch_size, log.config_version());
-        let options = options_for_topic(&log.config(), batch_size);
-        Batch { writer: untracked_writer(Arc::clone(log), options), size_max: options.batch_size, made_for }
+        let options = WriterOptions { is_tracked: false, ..options_for_topic(&log.config(), batch_size) };
+        Batch { writer: BatchWriter::new(Arc::clone(log), options), size_max: options.batch_size, made_for }
     }
 
     /// Empties the batch, and returns whether it is as [`new`](Self::new) would make it.
     #[inline]
     pub(super) fn reuse(&mut self, log: &Log, batch_size: usize) -> bool {
         self.writer.clear();
-        set_splitting(&mut self.writer, false);
+        self.writer.set_splitting(false);
         self.made_for == (batch_size, log.config_version())
     }
 }
@@ -137,7 +136,7 @@ impl Batches {
         loop {
             if self.last == Last::Open
                 && let Some(open) = self.queued.last_mut()
-                && let header = split_overhead(&open.writer)
+                && let header = open.writer.split_overhead()
                 && record.add_to(&mut open.writer, time)?
             {
                 self.size += size;
@@ -160,7 +159,7 @@ impl Batches {
     #[inline]
     fn open(&mut self, limits: &Limits) {
         let open = self.queued.last_mut().expect("a batch has been queued");
-        set_splitting(&mut open.writer, limits.splits_batches);
+        open.writer.set_splitting(limits.splits_batches);
         self.size += MIN_ALLOCATION.saturating_sub(open.size_max);
         self.last = Last::Open;
     }

@@ -48,7 +48,7 @@ impl Loading<'_> {
         self.report.missing_segments = self.missing_segments(files);
 
         let log = self.log;
-        let config = log.segment_config();
+        let config = log.writable_segment_config();
         let txn_indexes = files.iter().filter(|(_, file, _)| file.kind == FileKind::TxnIndex);
         let txn_index_sizes = BTreeMap::from_iter(txn_indexes.map(|(_, file, size)| (file.offset, *size)));
         let mut segments = Vec::new();
@@ -77,7 +77,7 @@ impl Loading<'_> {
                     let aborted = txn_index_size.map_or(0, |size| size / AbortedTransaction::LEN as u64);
                     let segment = segment.map_err(|e| log.wrap(e))?;
                     let segment = segment.with_txn_index(txn_index_size.is_some()).expecting_aborted(aborted);
-                    segments.push(log.share_segment(segment));
+                    segments.push(Arc::new(segment));
                 }
                 FileKind::OffsetIndex | FileKind::TimeIndex | FileKind::TxnIndex
                     if !present.contains(&(parsed.offset, FileKind::Log)) =>
