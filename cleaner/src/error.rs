@@ -11,7 +11,7 @@ use kseg_log::TopicPartition;
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// A compaction error.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// A log operation failed. See [`Log::replace_segments`](kseg_log::Log::replace_segments) for the state
@@ -109,6 +109,13 @@ pub enum Error {
         /// The offset of the marker.
         offset: Offset,
     },
+}
+
+/// Prints the message, also when `main` returns the error.
+impl std::fmt::Debug for Error {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Display::fmt(self, f)
+    }
 }
 
 impl Error {

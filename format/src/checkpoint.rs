@@ -20,6 +20,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use crate::error::debug_as_message;
 use crate::number::{LeaderEpoch, Offset};
 use crate::topic_partition::TopicPartition;
 
@@ -268,7 +269,7 @@ pub(crate) fn excerpt(text: &str) -> String {
 /// An error from parsing a checkpoint file.
 ///
 /// It does not imply that log data is damaged. Restore the file, or delete it to reset its values to 0.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct CheckpointError {
     path: Option<PathBuf>,
     line: usize,
@@ -276,6 +277,8 @@ pub struct CheckpointError {
     found: String,
     kind: ErrorKind,
 }
+
+debug_as_message!(CheckpointError);
 
 /// The kind of parse error. Kafka throws a different exception for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use crate::error::EncodeError;
+use crate::error::{EncodeError, debug_as_message};
 
 /// A compression codec for the records of a batch.
 ///
@@ -81,8 +81,10 @@ impl fmt::Display for Codec {
 }
 
 /// The error returned when parsing an unknown codec name.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct UnknownCodecName(String);
+
+debug_as_message!(UnknownCodecName);
 
 impl fmt::Display for UnknownCodecName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -12,6 +12,18 @@ use crate::codec::{Codec, Magic};
 use crate::newer::NewerFormat;
 use crate::number::{Offset, Timestamp};
 
+/// Implements `Debug` as `Display`, so that an error that `main` returns prints its message.
+macro_rules! debug_as_message {
+    ($error:ty) => {
+        impl std::fmt::Debug for $error {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                std::fmt::Display::fmt(self, f)
+            }
+        }
+    };
+}
+pub(crate) use debug_as_message;
+
 /// The location of a decoding error.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
@@ -97,7 +109,7 @@ impl fmt::Display for Found {
 }
 
 /// An error from decoding a batch or record.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DecodeError {
     /// The framing, the batch header or a legacy message is corrupt. Kafka: `CorruptRecordException`.
@@ -201,6 +213,8 @@ pub enum DecodeError {
         limit: usize,
     },
 }
+
+debug_as_message!(DecodeError);
 
 impl DecodeError {
     /// Returns whether decoding stopped at a size or memory limit. Such an error is no evidence of damage.
@@ -309,7 +323,7 @@ impl fmt::Display for DecodeError {
 impl Error for DecodeError {}
 
 /// An error from building or modifying a batch.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EncodeError {
     /// A record's offset is not greater than the previous record's.
@@ -381,6 +395,8 @@ pub enum EncodeError {
     /// The batch being modified is corrupt.
     Damaged(DecodeError),
 }
+
+debug_as_message!(EncodeError);
 
 impl EncodeError {
     /// Creates an error for a failure in the compression library.

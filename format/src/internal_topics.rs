@@ -22,7 +22,7 @@ mod value;
 
 use std::fmt;
 
-use crate::error::DecodeError;
+use crate::error::{DecodeError, debug_as_message};
 use crate::kraft::wire::Reader;
 use crate::newer::NewerFormat;
 use schema::RecordType;
@@ -167,7 +167,7 @@ fn malformed(source: DecodeError, kafka_message: String) -> InternalRecordError 
 }
 
 /// An error from [`InternalTopic::decode`]. Unknown types and versions usually come from a newer Kafka release.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum InternalRecordError {
     /// The topic requires a key, but the record has none.
@@ -197,6 +197,8 @@ pub enum InternalRecordError {
         kafka_message: String,
     },
 }
+
+debug_as_message!(InternalRecordError);
 
 impl InternalRecordError {
     /// Returns the unknown value if a newer Kafka probably wrote the record.

@@ -10,6 +10,8 @@ mod partition_metadata;
 
 use std::fmt;
 
+use crate::error::debug_as_message;
+
 pub use clean_shutdown::CleanShutdown;
 pub use meta_properties::{MetaProperties, Property, parse_properties, parse_property_text};
 pub use partition_metadata::PartitionMetadata;
@@ -17,7 +19,7 @@ pub use partition_metadata::PartitionMetadata;
 pub use crate::uuid::UuidError;
 
 /// An error from parsing `partition.metadata` or `meta.properties`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SmallFileError {
     /// The file's name.
@@ -29,6 +31,8 @@ pub struct SmallFileError {
     /// A description or excerpt of the actual content.
     pub found: String,
 }
+
+debug_as_message!(SmallFileError);
 
 impl SmallFileError {
     /// Returns the class name of the exception that Kafka throws for this error. Kafka takes the directory

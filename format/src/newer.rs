@@ -15,7 +15,7 @@ use crate::checkpoint::{Lines, parse_epochs, parse_offsets};
 use crate::codec::Magic;
 use crate::control::{ControlKey, ControlType};
 use crate::crc::crc32c;
-use crate::error::DecodeError;
+use crate::error::{DecodeError, debug_as_message};
 use crate::header_positions::{ATTRIBUTES, CRC, LENGTH, MAGIC};
 use crate::metadata_files::{MetaProperties, PartitionMetadata, parse_properties};
 use crate::producer_snapshot::{SnapshotEntry, decode_snapshot};
@@ -34,7 +34,7 @@ const BATCH_BYTES_MAX: usize = 64 << 20;
 /// let newer = NewerFormat::of_file("leader-epoch-checkpoint", b"1\n1\n0 0 1700000000000\n").unwrap();
 /// assert_eq!((newer.field, newer.value, newer.is_ambiguous), ("checkpoint version", 1, false));
 /// ```
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NewerFormat {
     /// The name of the field.
@@ -44,6 +44,8 @@ pub struct NewerFormat {
     /// Whether damage to this field explains the data just as well.
     pub is_ambiguous: bool,
 }
+
+debug_as_message!(NewerFormat);
 
 impl NewerFormat {
     /// Describes an unknown value that a valid checksum covers.

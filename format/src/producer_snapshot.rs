@@ -15,6 +15,7 @@
 use std::fmt;
 
 use crate::crc;
+use crate::error::debug_as_message;
 use crate::number::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 /// The state of one producer in a snapshot.
@@ -183,7 +184,7 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 }
 
 /// An error from decoding a producer snapshot.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SnapshotError {
     /// The snapshot is too short for its header or its entry count.
@@ -213,6 +214,8 @@ pub enum SnapshotError {
         found: u32,
     },
 }
+
+debug_as_message!(SnapshotError);
 
 impl SnapshotError {
     /// Returns the class name, without its package, of the exception that Kafka throws for this error.

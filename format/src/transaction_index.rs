@@ -15,6 +15,7 @@
 use std::error::Error;
 use std::fmt;
 
+use crate::error::debug_as_message;
 use crate::number::{Offset, ProducerId};
 
 const ID_AT: usize = 2;
@@ -172,7 +173,7 @@ impl AbortedTransaction {
 }
 
 /// An error from decoding or checking a transaction index.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AbortedError {
     /// The entry has an unsupported version. Kafka: `KafkaException`.
@@ -211,6 +212,8 @@ pub enum AbortedError {
         marker: Offset,
     },
 }
+
+debug_as_message!(AbortedError);
 
 impl AbortedError {
     /// Returns the class name, without its package, of the exception that Kafka throws for this error.

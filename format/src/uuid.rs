@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::checkpoint::excerpt;
+use crate::error::debug_as_message;
 
 /// A 16-byte topic or directory id. Its text form is 22 characters of URL-safe base64 without padding.
 ///
@@ -87,12 +88,14 @@ impl FromStr for Uuid {
 }
 
 /// The error returned when parsing an invalid [`Uuid`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UuidError {
     /// A quoted excerpt of the invalid input.
     pub found: String,
 }
+
+debug_as_message!(UuidError);
 
 impl UuidError {
     /// Returns the class name, without its package, of the exception that Kafka throws for this error.

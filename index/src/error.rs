@@ -8,7 +8,7 @@ use kseg_format::Offset;
 /// An error from an index operation or integrity check.
 ///
 /// The error has no file path, because an index does not know its file. The caller adds the path.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IndexError {
     /// The index is full, so nothing was written. Roll the segment, or call `reserve` on an index in memory.
@@ -60,6 +60,13 @@ pub enum IndexError {
         /// The value of the field. Offsets are absolute.
         found: i64,
     },
+}
+
+/// Prints the message, also when `main` returns the error.
+impl fmt::Debug for IndexError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
 }
 
 impl IndexError {

@@ -6,7 +6,7 @@ use std::{fmt, io};
 use kseg_io_backends::{IoError, Verdict};
 
 /// An error from a [`Journal`](crate::Journal).
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub enum Error {
     /// The entry is too large, or the journal or the disk has no space for it. The journal stays usable.
@@ -19,6 +19,13 @@ pub enum Error {
     ///
     /// A replay can no longer find the committed entries. Make their changes durable, and then [`remove`](crate::remove) the rest.
     Removed(Arc<IoError>),
+}
+
+/// Prints the message, also when `main` returns the error.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
 }
 
 /// Returns whether `error` leaves the journal usable.

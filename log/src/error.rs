@@ -23,11 +23,23 @@ pub use self::producer::ProducerStateError;
 pub(crate) use self::topic::TOPIC_LEN_MAX;
 pub use self::topic::{CLUSTER_METADATA_TOPIC, DirNameError, TopicNameError, TopicProblem};
 
+/// Implements `Debug` as `Display`, so that an error that `main` returns prints its message.
+macro_rules! debug_as_message {
+    ($error:ty) => {
+        impl std::fmt::Debug for $error {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                std::fmt::Display::fmt(self, f)
+            }
+        }
+    };
+}
+pub(crate) use debug_as_message;
+
 /// A result whose error type defaults to [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// An error from a log or a data directory.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// An I/O operation failed. The inner error names the operation, file and position.
@@ -418,6 +430,8 @@ pub enum Error {
         reason: &'static str,
     },
 }
+
+debug_as_message!(Error);
 
 /// Fails if the side file at `path`, which contains `bytes`, has a newer format.
 pub(crate) fn refuse_newer(path: &Path, bytes: &[u8]) -> Result<()> {

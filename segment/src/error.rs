@@ -12,7 +12,6 @@ use kseg_io_backends::{IoError, Verdict};
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// An error from a segment operation.
-#[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
     /// An I/O operation failed. The inner error gives the operation, file and position.
@@ -84,6 +83,13 @@ pub enum Error {
         /// The unknown value.
         source: NewerFormat,
     },
+}
+
+/// Prints the message, also when `main` returns the error.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
 }
 
 impl Error {

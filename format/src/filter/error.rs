@@ -4,10 +4,10 @@ use std::error::Error;
 use std::fmt;
 
 use crate::codec::Magic;
-use crate::error::{DecodeError, EncodeError};
+use crate::error::{DecodeError, EncodeError, debug_as_message};
 
 /// An error from filtering a batch.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FilterError {
     /// The batch cannot be decoded.
@@ -33,6 +33,8 @@ pub enum FilterError {
         magic: Magic,
     },
 }
+
+debug_as_message!(FilterError);
 
 impl FilterError {
     /// Returns the byte position of the failed batch in the input.

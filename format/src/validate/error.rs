@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::fault::BatchFault;
 use crate::codec::Magic;
-use crate::error::{DecodeError, EncodeError};
+use crate::error::{DecodeError, EncodeError, debug_as_message};
 use crate::number::Timestamp;
 
 /// The reason a well-formed record was rejected.
@@ -71,7 +71,7 @@ pub struct RecordFault {
 }
 
 /// An error from validating a leader append. The entire append is rejected.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ValidationError {
     /// A batch is invalid as a whole. Kafka: `InvalidRecordException`.
@@ -105,6 +105,8 @@ pub enum ValidationError {
         limit: usize,
     },
 }
+
+debug_as_message!(ValidationError);
 
 impl ValidationError {
     #[cold]

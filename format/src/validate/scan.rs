@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::batches::Batches;
 use crate::codec::{Codec, Magic};
-use crate::error::DecodeError;
+use crate::error::{DecodeError, debug_as_message};
 use crate::number::{LeaderEpoch, Offset, Timestamp};
 use crate::origin::Origin;
 
@@ -119,7 +119,7 @@ pub fn scan_append(batches: &[u8], rules: &ScanRules) -> Result<Option<Scanned>,
 }
 
 /// An error from [`scan_append`], identifying the first invalid batch.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ScanError {
     /// The batch is malformed or its checksum does not match.
@@ -176,6 +176,8 @@ pub enum ScanError {
         last_offset: Offset,
     },
 }
+
+debug_as_message!(ScanError);
 
 impl ScanError {
     /// Returns the byte position of the invalid batch in the input.

@@ -2,10 +2,12 @@
 
 use std::fmt;
 
+use crate::error::debug_as_message;
+
 /// An invalid configuration, with the key, the value and a hint for correcting it.
 ///
 /// Source: Kafka `ConfigException` and `InvalidConfigurationException`.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
     /// There is no such key. Remove it, or correct its spelling.
@@ -39,6 +41,8 @@ pub enum ConfigError {
         allowed: String,
     },
 }
+
+debug_as_message!(ConfigError);
 
 impl ConfigError {
     pub(crate) fn invalid(key: &str, value: impl fmt::Display, allowed: impl fmt::Display) -> ConfigError {

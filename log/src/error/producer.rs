@@ -2,10 +2,12 @@
 
 use kseg_format::{Offset, ProducerId};
 
+use crate::error::debug_as_message;
+
 /// An error for a batch that conflicts with its producer's state. The whole append is rejected.
 ///
 /// Epochs and sequences are the raw values from the batch, where -1 means none.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProducerStateError {
     /// The batch has a stale producer epoch, usually because another producer has taken over the id. Also
@@ -94,6 +96,8 @@ pub enum ProducerStateError {
         first_offset: Offset,
     },
 }
+
+debug_as_message!(ProducerStateError);
 
 impl ProducerStateError {
     /// Returns the name of the equivalent Kafka exception.

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::error::debug_as_message;
+
 /// The maximum topic name length in characters. Leaves room for the partition number in a directory name.
 pub(crate) const TOPIC_LEN_MAX: usize = 249;
 
@@ -9,7 +11,7 @@ pub(crate) const TOPIC_LEN_MAX: usize = 249;
 pub const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// An error for an invalid partition directory name.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{name:?} is not the name of a partition directory: {reason}")]
 #[non_exhaustive]
 pub struct DirNameError {
@@ -19,6 +21,8 @@ pub struct DirNameError {
     pub reason: &'static str,
 }
 
+debug_as_message!(DirNameError);
+
 impl DirNameError {
     /// Returns the name of the equivalent Kafka exception.
     pub fn kafka_name(&self) -> &'static str {
@@ -27,7 +31,7 @@ impl DirNameError {
 }
 
 /// An error for an invalid topic name.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopicNameError {
     /// The name is empty.
@@ -61,6 +65,8 @@ pub enum TopicNameError {
         found: char,
     },
 }
+
+debug_as_message!(TopicNameError);
 
 impl TopicNameError {
     /// Returns the name of the equivalent Kafka exception.

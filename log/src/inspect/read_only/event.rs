@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use kseg_format::{Batch, DecodeError, Offset};
 use kseg_io_backends::IoError;
 
-use crate::error::Error;
+use crate::error::{Error, debug_as_message};
 
 pub(super) type Result<T, E = ReadError> = std::result::Result<T, E>;
 
@@ -114,7 +114,7 @@ impl fmt::Display for ReadWarning {
 }
 
 /// An error from a [`LogReader`](super::LogReader). The reader skips nothing on an error, so the call can be retried.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
     /// [`Error::Io`], [`Error::NotADirectory`] or [`Error::OffsetOutOfRange`].
@@ -187,6 +187,8 @@ pub enum ReadError {
         archive: String,
     },
 }
+
+debug_as_message!(ReadError);
 
 fn replay_message(reason: &str, data_dir: &Path, has_writer: bool) -> String {
     if has_writer {
