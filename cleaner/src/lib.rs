@@ -6,6 +6,7 @@
 //!
 //! | To | Use |
 //! |---|---|
+//! | Compact one log and apply its retention in the background | [`Manager::start_for`] |
 //! | Run one *round* of compaction on one log | [`Cleaner::compact`], with [`CleanerOptions`] |
 //! | Cancel or slow down a round | [`Pace`], [`Throttle`] |
 //! | See what a round did | [`Round`], [`diagnostics`] |

@@ -121,6 +121,8 @@ struct Shared {
     running_threads: usize,
     /// Whether the caller drives the manager with [`Manager::pass`].
     driven_by_caller: bool,
+    /// Whether retention also applies to logs that are not compacted. A data directory applies it to those itself.
+    retains_all: bool,
     states: States,
     marks: BTreeMap<TopicPartition, UncleanableMark>,
     checkpoints: Checkpoints,
@@ -157,6 +159,22 @@ pub(crate) struct Job {
 note_drops!(Manager);
 
 impl Manager {
+    /// Compacts `log` and applies its retention on a background thread, until the returned handle is dropped or the log is closed.
+    ///
+    /// The log's configuration decides what is removed. The thread checks for work every [`backoff_ms`](ManagerOptions::backoff_ms).
+    /// It holds a clone of the log, and [`Threads::manager`] shows its status and its errors.
+    ///
+    /// # Errors
+    /// Those of [`new`](Self::new), [`add`](Self::add) and [`start`](Self::start).
+    pub fn start_for(log: &Log, options: ManagerOptions) -> Result<Threads> {
+        let (backend, clock) = log.environment();
+        let manager = Manager::new(options, backend, clock)?;
+
+        manager.shared.lock().retains_all = true;
+        manager.add(log.dir().parent().unwrap_or(log.dir()), log.clone())?;
+        manager.start(1)
+    }
+
     /// Creates a manager with no logs.
     ///
     /// # Errors
@@ -182,6 +200,7 @@ impl Manager {
                 attached: BTreeSet::new(),
                 running_threads: 0,
                 driven_by_caller: false,
+                retains_all: false,
                 states: States::default(),
                 marks: BTreeMap::new(),
                 checkpoints: Checkpoints::new(backend),
@@ -219,7 +238,8 @@ impl Manager {
     ///
     /// # Errors
     /// [`Error::Config`] if `dir` is not the parent of the log's folder. [`Error::Io`] if the checkpoint file cannot be read or created.
-    pub fn add(&self, dir: &Path, log: Arc<Log>) -> Result<()> {
+    pub fn add(&self, dir: &Path, log: impl Into<Arc<Log>>) -> Result<()> {
+        let log = log.into();
         let mut shared = self.shared.lock();
         shared.checkpoints.check_parent(dir, log.dir())?;
         shared.attached.remove(log.partition());
@@ -393,8 +413,20 @@ impl Shared {
     }
 
     fn is_candidate(&self, log: &Log, now_ms: i64) -> bool {
+        log.config().cleanup_policy.compact && self.is_available(log, now_ms)
+    }
+
+    /// Returns the idle logs to which a pass applies retention.
+    fn retained(&self, now_ms: i64) -> Vec<Arc<Log>> {
+        let logs = self.logs.values().map(|managed| &managed.log);
+        let retained = logs.filter(|log| self.retains_all || log.config().cleanup_policy.compact);
+        retained.filter(|log| self.is_available(log, now_ms)).cloned().collect()
+    }
+
+    /// Returns whether `log` is open, idle and not waiting for a retry.
+    fn is_available(&self, log: &Log, now_ms: i64) -> bool {
         let partition = log.partition();
-        log.config().cleanup_policy.compact
+        log.is_open()
             && self.states.get(partition).is_none()
             && self.marks.get(partition).is_none_or(|mark| mark.due_ms.is_some_and(|due| due <= now_ms))
     }

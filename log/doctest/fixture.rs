@@ -7,8 +7,8 @@ use kseg_log::record::Timestamp;
 use kseg_log::{BatchWriter, Log, LogDir, LogDirOptions, OpenOptions};
 
 /// Returns a log in memory with one batch per value. The timestamps are 1000, 2000 and so on.
-pub fn log(values: &[&str]) -> kseg_log::Result<Arc<Log>> {
-    let log = Arc::new(Log::open_unreplicated("/data/orders-0", OpenOptions::new(memory()))?);
+pub fn log(values: &[&str]) -> kseg_log::Result<Log> {
+    let log = Log::open_unreplicated("/data/orders-0", OpenOptions::new(memory()))?;
     let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
     for (n, value) in (1..).zip(values) {
         writer.append(Some(Timestamp::new(n * 1000)), None, Some(value.as_bytes()), &[])?;

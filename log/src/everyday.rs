@@ -2,6 +2,7 @@
 //!
 //! Each one calls the module that does the work.
 
+use std::ops::Range;
 use std::path::Path;
 
 use kseg_format::{Offset, Timestamp};
@@ -13,6 +14,7 @@ use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::partition::Log;
+use crate::kafka::partition::new_record::NewRecord;
 use crate::kafka::partition::open::{LoadReport, OpenOptions};
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::retention::RetentionReport;
@@ -55,13 +57,13 @@ impl Log {
     ///
     /// Show it to the operator, because it names any records that may be lost. It prints nothing if there is no problem.
     pub fn load_report(&self) -> &LoadReport {
-        &self.report
+        &self.owner.report
     }
 
     /// Appends one record with the current time, and returns its offset. A `value` of `None` deletes the key in a compacted log.
     ///
     /// The record is durable after [`sync`](Log::sync). Each call is one write of a batch with a header of 61 bytes. To write
-    /// many small records at once, or to set timestamps and headers, use a [`BatchWriter`](crate::BatchWriter).
+    /// several records at once, or to set timestamps and headers, use [`append_all`](Log::append_all).
     ///
     /// # Errors
     /// [`Error::RecordTooLarge`] above `max.message.bytes`, which is about 1 MiB by default. [`Error::Validation`] if a compacted log
@@ -80,17 +82,49 @@ impl Log {
         self.append_single(key, value)
     }
 
+    /// Appends `records` atomically, and returns their offsets. After an error or a crash, the log has all of them or none.
+    ///
+    /// The records are durable after [`sync`](Log::sync). They form one batch, so together they must fit in `max.message.bytes`.
+    ///
+    /// # Errors
+    /// Those of [`append_record`](Log::append_record), and [`Error::Validation`] for a timestamp that the log does not accept.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&[])?;
+    /// use kseg_log::record::Timestamp;
+    /// use kseg_log::{NewRecord, Offset};
+    ///
+    /// let debit = NewRecord::new("-20").key("ann").header("transfer", "17");
+    /// let credit = NewRecord::new("+20").key("bob").timestamp(Timestamp::new(1_700_000_000_000));
+    /// assert_eq!(log.append_all([debit, credit])?, Offset::new(0)..Offset::new(2));
+    /// log.sync()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn append_all<'a>(&self, records: impl IntoIterator<Item = NewRecord<'a>>) -> Result<Range<Offset>> {
+        self.append_as_one_batch(&mut records.into_iter())
+    }
+
     /// Makes all records appended so far durable. Concurrent calls share one sync.
     ///
     /// Without replicas, this also commits the records, so that
     /// [`Isolation::Committed`] reads them. Records that a [`BatchWriter`](crate::BatchWriter) still buffers are not appended yet:
-    /// call [its `sync`](crate::BatchWriter::sync), or `sync_async` in async code.
+    /// call [its `sync`](crate::BatchWriter::sync).
     ///
     /// # Errors
     /// Those of [`flush`](Log::flush), which is Kafka's name for this call. After a failed sync, the log rejects appends until it is
     /// reopened.
     pub fn sync(&self) -> Result<()> {
         self.flush(false)
+    }
+
+    /// Works like [`sync`](Log::sync), but leaves the I/O to another thread. It works with any executor.
+    ///
+    /// # Errors
+    /// Those of [`sync`](Log::sync).
+    pub async fn sync_async(&self) -> Result<()> {
+        self.durability()?.await
     }
 
     /// Returns a reader of the records from `offset` on.
@@ -182,6 +216,8 @@ impl Log {
     }
 
     /// Makes all records durable and closes the log. Calling it again does nothing.
+    ///
+    /// It closes all clones. A [`RecordReader`] still gets the committed records that it has not read.
     ///
     /// This writes a producer snapshot, finalizes and trims the indexes, syncs the segments, and completes
     /// all pending durability handles. It also removes the files of deleted and compacted segments.

@@ -9,10 +9,12 @@
 //!
 //! | To | Use |
 //! |---|---|
-//! | Append many records with one write, or set timestamps and headers | [`BatchWriter`] |
-//! | Wait for durability in async code | [`BatchWriter::sync_async`] |
+//! | Append several records atomically, or set timestamps and headers | [`Log::append_all`] with [`NewRecord`] |
+//! | Collect a stream of records into batches | [`BatchWriter`] |
+//! | Wait for durability in async code | [`Log::sync_async`] |
+//! | Share the log with other threads | [`Log::clone`] |
 //! | Wait for new records | [`RecordReader::readable`] |
-//! | Delete old records | Call [`Log::delete_old_segments`] periodically. It deletes only by the limits that you have set. |
+//! | Delete old records | Call [`Log::delete_old_segments`] periodically, or `Manager::start_for` of `kseg-cleaner` once. Both delete only by the limits that you have set. |
 //! | Select another I/O backend | [`OpenOptions::new`] |
 //! | Serve raw batches, as a broker does | [`Log::read`] |
 //! | Read a partition that another process writes | [`LogReader`], from [`Log::open_read_only`] |
@@ -77,6 +79,7 @@ pub use kafka::dir::{LogDir, LogDirOptions};
 pub use kafka::manager::LogManager;
 pub use kafka::partition::Log;
 pub use kafka::partition::batch_writer::BatchWriter;
+pub use kafka::partition::new_record::NewRecord;
 pub use kafka::partition::open::OpenOptions;
 pub use kafka::partition::read::Isolation;
 pub use kafka::record_reader::RecordReader;

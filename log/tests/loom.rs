@@ -50,7 +50,8 @@ fn append(log: &Log, base: i64) {
 }
 
 fn append_durable(log: &Log, base: i64) -> FlushHandle {
-    log.append_as_follower_durable(batch(base), LeaderEpoch::new(0)).expect("an append").1
+    append(log, base);
+    log.durability().expect("an open log")
 }
 
 /// Base offsets of the batches of a read.

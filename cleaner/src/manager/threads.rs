@@ -287,6 +287,7 @@ impl Manager {
             }
             // A later pass finds the log again.
             Err(error) if error.is_busy() => None,
+            Err(_) if !job.log.is_open() => None,
             Err(error) if error.is_abort() => {
                 shared.totals.aborted += 1;
                 pass.aborted = Some(job.partition.clone());
@@ -335,16 +336,16 @@ impl Manager {
         Ok(ended)
     }
 
-    /// Claims all idle compacted logs for retention, except those marked uncleanable.
+    /// Claims the idle logs for retention, except those marked uncleanable.
     ///
     /// Source: Kafka `LogCleanerManager.deletableLogs`.
     fn take_deletable(&self) -> Vec<(InProgressGuard<'_>, Arc<Log>)> {
         let mut taken = Vec::new();
         let now_ms = self.monotonic.now_ms();
         let mut shared = self.shared.lock();
-        for (partition, managed) in shared.candidates(now_ms) {
-            if shared.states.begin(&partition) {
-                taken.push((InProgressGuard::new(self, partition, false), managed.log));
+        for log in shared.retained(now_ms) {
+            if shared.states.begin(log.partition()) {
+                taken.push((InProgressGuard::new(self, log.partition().clone(), false), log));
             }
         }
         taken
@@ -377,7 +378,7 @@ impl Manager {
                     shared.totals.segments_deleted += count as u64;
                     None
                 }
-                Err(error) => Some(Error::Log(error)).filter(|error| !error.is_busy()),
+                Err(error) => Some(Error::Log(error)).filter(|error| !error.is_busy() && log.is_open()),
             };
             for error in failed.into_iter().chain(ended.err()) {
                 self.mark(&mut shared, &partition, &error);
@@ -498,6 +499,11 @@ pub struct Threads {
 }
 
 impl Threads {
+    /// Returns the manager that the threads work for.
+    pub fn manager(&self) -> &Arc<Manager> {
+        &self.manager
+    }
+
     /// Returns the number of threads.
     pub fn count(&self) -> usize {
         self.handles.len()

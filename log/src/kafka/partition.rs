@@ -32,7 +32,7 @@ pub(crate) mod background;
 pub(crate) mod batch_writer;
 mod buffering;
 pub(crate) mod cleaner_checkpoint;
-mod close;
+pub(crate) mod close;
 mod durable_names;
 mod fence;
 mod flush_timer;
@@ -43,6 +43,7 @@ mod lease;
 mod lost_file;
 pub(crate) mod marks;
 pub(crate) mod needs;
+pub(crate) mod new_record;
 mod no_space;
 pub(crate) mod observer;
 mod own_state;
@@ -101,13 +102,13 @@ use crate::runtime::clock::Clock;
 use crate::runtime::random::random;
 use crate::runtime::removals::Removals;
 use crate::runtime::scheduler::Scheduler;
-use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock, ThreadId, current};
+use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock, ThreadId, current, note_drop};
 
 /// The log of one partition: a sequence of segments ordered by base offset. Appends go to the last, or
 /// active, segment.
 ///
-/// Share a log between threads with an `Arc`. An internal mutex serializes writes. Reads run concurrently and
-/// do not wait for an append, flush or roll.
+/// A clone is another handle to the same log, for a thread, a [`BatchWriter`](crate::BatchWriter) or the cleaner. An internal
+/// mutex serializes writes. Reads run concurrently, and do not wait for an append, a sync or a roll.
 ///
 /// An append writes its records to the file, and [`sync`](Log::sync) makes them durable. A failed sync *fences* the log: it
 /// rejects all changes until it is reopened.
@@ -123,21 +124,36 @@ use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock, Thr
 /// | Append a batch from a Kafka producer | [`append_from_client`](Log::append_from_client) |
 /// | Append a batch with your own epoch and origin | [`append_as_leader`](Log::append_as_leader), or [`append_as_leader_in`](Log::append_as_leader_in) for a transaction |
 /// | Append batches that have their offsets | [`append_as_follower`](Log::append_as_follower) |
-/// | Append either, and wait for a shared sync | [`append_as_leader_durable`](Log::append_as_leader_durable), [`append_as_follower_durable`](Log::append_as_follower_durable) |
 /// | Remove the records from an offset on | [`truncate_to`](Log::truncate_to), or [`truncate_exactly_to`](Log::truncate_exactly_to) for a replica |
 /// | Remove everything, and continue at any offset | [`truncate_fully_and_start_at`](Log::truncate_fully_and_start_at) |
 /// | Delete the records before an offset | [`delete_records_before_durable`](Log::delete_records_before_durable) |
 ///
 /// Source: Kafka `UnifiedLog` over `LocalLog`.
+#[derive(Clone)]
 pub struct Log {
     pub(crate) inner: Arc<Inner>,
+    /// Must be dropped after `inner`.
+    pub(crate) owner: Arc<Owner>,
+}
+
+/// The state that the clones of a [`Log`] share. Unlike [`Inner`], it does not outlive them in tasks and readers.
+pub(crate) struct Owner {
+    inner: Arc<Inner>,
     pub(crate) report: LoadReport,
     /// The resume point at which recovery started, or 0. No other program has changed the earlier records.
     pub(crate) resumed_at: Offset,
     /// The settings that the log saves in its folder, unless it belongs to a data directory.
-    pub(crate) settings: Option<Mutex<FolderSettings>>,
+    settings: Option<Mutex<FolderSettings>>,
     /// Must be dropped after `inner`.
-    pub(crate) _flush_task: group_commit::FlushTaskGuard,
+    _flush_task: group_commit::FlushTaskGuard,
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        note_drop();
+        self.inner.end_background_work();
+        self.inner.waiters.end();
+    }
 }
 
 /// The state shared between a [`Log`] and its background tasks.
@@ -194,6 +210,8 @@ pub(crate) struct Inner {
     pub(crate) deleted: deletion::Deleted,
     /// The readers waiting for records.
     pub(crate) waiters: Arc<Waiters>,
+    /// Shared with each [`RecordReader`](crate::RecordReader).
+    pub(crate) last_file: Arc<close::LastFile>,
     /// Write-locked during a truncation, after `writer`. Read-locked during a committed read, and while a record reader
     /// fills its buffer.
     pub(crate) truncations: RwLock<Truncations>,
@@ -558,6 +576,12 @@ impl Log {
         &*self.inner.backend
     }
 
+    /// Returns the backend for the folder that contains the log, and the log's clock.
+    #[doc(hidden)]
+    pub fn environment(&self) -> (Arc<dyn Backend>, Arc<dyn Clock>) {
+        (Arc::clone(&self.inner.reader_backend), Arc::clone(&self.inner.clock))
+    }
+
     /// Returns the topic and partition, as parsed from the directory name.
     pub fn partition(&self) -> &TopicPartition {
         &self.inner.partition
@@ -598,7 +622,7 @@ impl Log {
         config.validate_if_tiered(self.inner.is_tiered())?;
 
         // The lock orders concurrent changes, so the file ends up with the one in force.
-        let mut settings = self.settings.as_ref().map(Mutex::lock);
+        let mut settings = self.owner.settings.as_ref().map(Mutex::lock);
         if let Some(settings) = &mut settings {
             settings.replace(&*self.inner.backend, &self.inner.dir, &config)?;
         }
@@ -619,9 +643,14 @@ impl Log {
         Ok(())
     }
 
+    /// Returns the report of a log that is still being opened.
+    pub(crate) fn report_mut(&mut self) -> &mut LoadReport {
+        &mut Arc::get_mut(&mut self.owner).expect("the open has the only handle").report
+    }
+
     /// Saves the settings in the log's folder, if it keeps them there and they have changed.
     fn save_settings(&self) -> Result<()> {
-        let Some(settings) = &self.settings else { return Ok(()) };
+        let Some(settings) = &self.owner.settings else { return Ok(()) };
         settings.lock().save(&*self.inner.backend, &self.inner.dir)
     }
 }

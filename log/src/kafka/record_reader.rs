@@ -1,6 +1,7 @@
 //! Reading a log record by record.
 
 mod buffer;
+mod drain;
 mod point;
 mod started;
 
@@ -12,10 +13,12 @@ use kseg_io_backends::internal::as_deferred;
 use kseg_segment::{FileKind, Suffix, file_name};
 
 pub use self::buffer::RecordBuffer;
+use self::drain::Drain;
 pub use self::point::try_record_async;
 pub use self::started::StartedFill;
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
+use crate::kafka::partition::close::LastFile;
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::waiters::{Condition, Readable};
 use crate::kafka::partition::{Inner, Log};
@@ -31,11 +34,17 @@ use crate::sync::note_drops;
 /// end of the readable range and continue when the log grows. The iterator ends after an error, until the
 /// next [`seek`](Self::seek). If it cannot [copy](OwnedRecord::try_copy) a record, `next_ref` still returns that record.
 ///
-/// If the log is dropped without being closed, its files and locks are held until its readers are dropped.
+/// After the log is closed, the reader still returns the committed records. [`readable`](Self::readable) then fails with
+/// [`Error::Closed`]. If the log is dropped without being closed, its files and locks are held until its readers
+/// are dropped.
 pub struct RecordReader {
     source: LogSource,
     buffer: RecordBuffer,
     failed: bool,
+    /// Makes a close prepare for the drain.
+    last_file: Arc<LastFile>,
+    /// The source after the log was closed.
+    drain: Option<Box<Drain>>,
 }
 
 impl RecordReader {
@@ -57,6 +66,7 @@ impl RecordReader {
     }
 
     pub(crate) fn new(log: Arc<Inner>, offset: Offset, isolation: Isolation) -> Result<Self> {
+        let last_file = Arc::clone(&log.last_file);
         log.check_health()?;
         log.check_open()?;
         let marks = log.marks();
@@ -66,7 +76,7 @@ impl RecordReader {
         }
         let seen = Condition { offset, isolation, truncations: marks.truncations };
         let source = LogSource { log, seen, transactional: false };
-        Ok(RecordReader { source, buffer: RecordBuffer::new(offset), failed: false })
+        Ok(RecordReader { source, buffer: RecordBuffer::new(offset), failed: false, last_file, drain: None })
     }
 
     /// Returns the next record without copying it, or `None` at the end of the readable range.
@@ -78,7 +88,7 @@ impl RecordReader {
     /// |---|---|
     /// | [`Error::Overtaken`] | Retention or truncation passed the reader. [`seek`](Self::seek) to the offset in the error. |
     /// | [`Error::Segment`], [`Error::Io`] | A batch is corrupt or cannot be read. |
-    /// | [`Error::Closed`] | The log was closed before the reader reached its end. |
+    /// | [`Error::Closed`] | The log was closed and then deleted or replaced, its close has failed, or the remaining records are not committed. |
     ///
     /// # Examples
     /// ```
@@ -113,12 +123,26 @@ impl RecordReader {
 
     #[inline(never)]
     fn advance(&mut self) -> Result<bool, Box<Error>> {
-        while !self.buffer.advance(None)? {
-            if !self.source.fill(&mut self.buffer)? {
+        while !self.buffer.advance(self.drain.as_ref().map(|drain| drain.end()))? {
+            if !self.fill()? {
                 return Ok(false);
             }
         }
         Ok(true)
+    }
+
+    /// Refills the exhausted buffer. Returns `false` at the end of the readable range.
+    fn fill(&mut self) -> Result<bool> {
+        let drain = match &mut self.drain {
+            Some(drain) => drain,
+            None => match self.source.fill(&mut self.buffer) {
+                Err(Error::Closed { .. }) => {
+                    self.drain.insert(Drain::start(&self.source, &self.last_file, self.buffer.position())?)
+                }
+                filled => return filled,
+            },
+        };
+        drain.fill(&mut self.source, &mut self.buffer)
     }
 
     /// Returns the offset from which reading continues.

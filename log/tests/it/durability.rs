@@ -455,8 +455,14 @@ fn flush_durable_covers_all_batches_of_a_writer() {
 fn empty_append_is_durable_at_once() {
     let bench = Bench::new(&[]);
     let log = bench.open();
-    let (info, durability) =
-        log.append_as_follower_durable(bytes::Bytes::new(), LeaderEpoch::new(0)).expect("nothing");
+    let (info, durability) = log
+        .append_as_leader_durable(
+            bytes::BytesMut::new(),
+            LeaderEpoch::new(0),
+            kseg_format::Origin::Client,
+            kseg_log::broker::TransactionRequest::default(),
+        )
+        .expect("nothing");
     assert_eq!(info.last_offset, None);
     assert!(matches!(durability.check(), Some(Ok(()))));
 }

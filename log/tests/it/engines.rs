@@ -271,7 +271,8 @@ impl Workload {
     fn append(&mut self, log: &Log, base: i64, durable: bool) -> kseg_log::Result<()> {
         let bytes = batch_at(base, 1, 1, 400).freeze();
         self.kept.push(bytes.clone());
-        let (_, handle) = log.append_as_follower_durable(bytes, LeaderEpoch::new(0))?;
+        log.append_as_follower(bytes, LeaderEpoch::new(0))?;
+        let handle = log.durability()?;
         if durable {
             handle.wait()?;
             self.durable = base + 1;

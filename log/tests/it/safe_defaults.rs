@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use kseg_format::{Batches, LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Backend, Loss, PowerLoss};
 use kseg_log::broker::TransactionVersion;
@@ -175,7 +174,6 @@ fn bytes_that_are_not_a_batch_are_never_acknowledged() {
     for bytes in [b"hello", &whole[..99]] {
         assert!(matches!(durable(bytes), Err(Error::InvalidRecord { .. })));
         assert!(durable(&[&whole, bytes].concat()).is_err());
-        assert!(log.append_as_follower_durable(BytesMut::from(bytes).freeze(), epoch).is_err());
     }
     assert!(log.append_as_leader("hello".into(), epoch, Origin::Client).is_err());
     assert_eq!(log.size(), 0);

@@ -95,7 +95,7 @@ impl Gate {
     /// Returns whether `log` was recovered and has not been flushed since.
     pub(crate) fn awaits_flush(&mut self, log: &Log) -> bool {
         let marks = log.inner.marks();
-        if log.report.recovered.is_empty() || marks.truncations > 0 {
+        if log.owner.report.recovered.is_empty() || marks.truncations > 0 {
             return false;
         }
 

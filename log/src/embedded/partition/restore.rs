@@ -111,9 +111,9 @@ impl Restore {
             let base = first.base_offset().unwrap_or(start);
             let len = if self.has_diverged {
                 self.save(log, &first, batches.clone())?
-            } else if first.last_offset() < log.log_start_offset().max(log.resumed_at)
+            } else if first.last_offset() < log.log_start_offset().max(log.owner.resumed_at)
                 || (log.log_end_offset()..end).contains(&base)
-                || log.report.kept_damage.values().any(|damaged| damaged.contains(&base))
+                || log.owner.report.kept_damage.values().any(|damaged| damaged.contains(&base))
             {
                 first.size()
             } else if base < end {
@@ -181,7 +181,7 @@ impl Restore {
                 let base = first.base_offset().unwrap_or(first.last_offset());
                 let path = log.dir().join(format!("{:020}.journal-{:08x}.cut", base.get(), first.crc()));
                 let file = SideFile::create(&*log.inner.backend, &path)?;
-                log.report.journal_conflicts.push(path);
+                log.report_mut().journal_conflicts.push(path);
                 none.insert(file)
             }
         };
@@ -224,7 +224,7 @@ impl Restore {
         }
 
         debug_assert_eq!(log.inner.appended_end(), end, "the empty batches must cover the gap");
-        log.report.lost_offsets.push(start..end);
+        log.report_mut().lost_offsets.push(start..end);
         Ok(())
     }
 
@@ -233,7 +233,8 @@ impl Restore {
         let before = log.inner.appended_end();
         let len = self.append(log, batches, is_tail)?;
 
-        log.report.restored_records += log.inner.appended_end().get().abs_diff(before.get());
+        let restored = log.inner.appended_end().get().abs_diff(before.get());
+        log.report_mut().restored_records += restored;
         self.restored_bytes += len as u64;
         Ok(len)
     }
@@ -318,21 +319,21 @@ impl Restore {
 
         let backend = log.inner.backend.clone();
         self.conflict.map_or(Ok(()), |saved| saved.finish(&*backend, log.dir()))?;
-        if log.report.missing_up_to.is_some_and(|point| point <= log.log_end_offset()) {
-            log.report.missing_up_to = None;
+        if log.owner.report.missing_up_to.is_some_and(|point| point <= log.log_end_offset()) {
+            log.report_mut().missing_up_to = None;
         }
-        if let [cut] = &log.report.cuts[..]
+        if let [cut] = &log.owner.report.cuts[..]
             && self.restored_bytes > 0
-            && log.report.set_aside.is_empty()
-            && log.report.lost_offsets.is_empty()
-            && log.report.truncated_end.is_some_and(|end| end <= log.inner.appended_end())
+            && log.owner.report.set_aside.is_empty()
+            && log.owner.report.lost_offsets.is_empty()
+            && log.owner.report.truncated_end.is_some_and(|end| end <= log.inner.appended_end())
             && let Some(kept) = &cut.kept
             // Unreadable bytes have no offsets, so only their size can show that they held more.
             && is_zero_from(&*backend.open(kept, OpenHow::Read)?, self.restored_bytes)?
         {
             backend.names().remove(kept)?;
             backend.names().sync_dir(log.dir())?;
-            log.report.cuts.clear();
+            log.report_mut().cuts.clear();
         }
         Ok(())
     }

@@ -27,6 +27,8 @@ pub struct FileSource {
     checked: Option<Offset>,
     /// The loss that stopped the source.
     loss: Option<ReadWarning>,
+    /// Whether the caller filters the records of aborted transactions.
+    allows_transactions: bool,
 }
 
 impl LogSource {
@@ -53,7 +55,26 @@ impl FileSource {
     /// Creates a source that starts at the reader's position.
     pub fn new(mut reader: LogReader, backend: Arc<dyn Backend>) -> Self {
         reader.defer_syncs();
-        FileSource { reader, backend, durable: None, rewind: false, checked: None, loss: None }
+        FileSource {
+            reader,
+            backend,
+            durable: None,
+            rewind: false,
+            checked: None,
+            loss: None,
+            allows_transactions: false,
+        }
+    }
+
+    /// Creates a source for a log that was closed with its records durable up to `end`. It returns transactional batches too.
+    pub(crate) fn of_closed(reader: LogReader, backend: Arc<dyn Backend>, end: Offset) -> Self {
+        FileSource { durable: Some(end), allows_transactions: true, ..FileSource::new(reader, backend) }
+    }
+
+    /// Empties `buffer`, so that the next fill reads the same batches again.
+    pub(crate) fn undo_fill(&mut self, buffer: &mut RecordBuffer) {
+        buffer.clear();
+        self.rewind = true;
     }
 
     /// Returns the underlying reader.
@@ -129,7 +150,7 @@ impl FileSource {
         self.rewind = true;
         buffer.allow_overlap();
         while let Some(ReadEvent::Batch { batch, path, position, .. }) = event {
-            if batch.is_transactional() {
+            if batch.is_transactional() && !self.allows_transactions {
                 let what = format!(
                     "{}: the batch at position {position} is transactional, and a read-only store cannot filter aborted records",
                     path.display()

@@ -379,31 +379,14 @@ impl Log {
     /// the locks of a truncation.
     pub(crate) fn append_copy(&self, batches: Bytes, leader_epoch: LeaderEpoch) -> Result<AppendInfo> {
         let size = batches.len();
-        let info = self.follow(batches, leader_epoch, false).and_then(Appended::finish);
+        let info = self.follow(batches, leader_epoch).and_then(Appended::finish);
         self.inner.meter(size, &info);
         info
     }
 
-    /// Appends like [`append_as_follower`](Log::append_as_follower), and returns a handle that completes when
-    /// the records are durable.
-    ///
-    /// # Errors
-    /// The same as [`append_as_follower`](Log::append_as_follower).
-    pub fn append_as_follower_durable(
-        &self,
-        batches: Bytes,
-        leader_epoch: LeaderEpoch,
-    ) -> Result<(AppendInfo, FlushHandle)> {
-        let size = batches.len();
-        let appended = self.follow(batches, leader_epoch, true).inspect_err(|_| self.undo_failed_append());
-        let durable = appended.and_then(|a| a.finish_durable(&self.inner));
-        self.inner.meter(size, &durable);
-        durable
-    }
-
-    fn follow(&self, batches: Bytes, leader_epoch: LeaderEpoch, durable: bool) -> Result<Appended> {
+    fn follow(&self, batches: Bytes, leader_epoch: LeaderEpoch) -> Result<Appended> {
         hooks::write_tail(&self.inner)?;
-        self.inner.follow(batches, leader_epoch, durable)
+        self.inner.follow(batches, leader_epoch)
     }
 
     fn undo_failed_append(&self) {
@@ -475,16 +458,8 @@ impl Inner {
         self.publish_append(writer, deferred, cache, seen, written, update)
     }
 
-    pub(crate) fn follow(
-        self: &Arc<Self>,
-        batches: Bytes,
-        leader_epoch: LeaderEpoch,
-        durable: bool,
-    ) -> Result<Appended> {
+    pub(crate) fn follow(self: &Arc<Self>, batches: Bytes, leader_epoch: LeaderEpoch) -> Result<Appended> {
         let Some(mut seen) = self.check_batches(&batches, Origin::Replication, leader_epoch)? else {
-            if durable && !batches.is_empty() && Batches::partial(&batches).next().is_none() {
-                return Err(self.incomplete(&batches, 0));
-            }
             return Ok(self.nothing_appended());
         };
         let left_out = batches.len() - seen.valid_bytes;
@@ -492,7 +467,6 @@ impl Inner {
             let (dir, epoch) = (self.dir.display(), leader_epoch.get());
             info!(%dir, epoch, bytes = left_out, "skipped trailing batches that are incomplete or have a newer leader epoch");
         }
-        seen.durable = durable;
         let batches = batches.slice(..seen.valid_bytes);
 
         self.locked(|writer, deferred| {

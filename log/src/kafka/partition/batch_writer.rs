@@ -88,19 +88,21 @@ impl Default for WriterOptions {
 /// A batch is appended when it is full, when [`poll`](Self::poll) finds that `linger_ms` has elapsed, or on
 /// [`flush`](Self::flush). Records are not readable until then. Buffers are reused between batches.
 ///
+/// The writer chooses where a batch ends, so a crash can keep only the first of its records. For records that belong together,
+/// use [`Log::append_all`].
+///
 /// Dropping the writer appends any buffered records, but can only log an error and store it in
 /// [`Log::last_background_error`]. Call `flush` first to handle errors. If records are still buffered when the log closes, or a
 /// drop has lost them, [`Log::close`] and [`LogDir::shutdown`](crate::LogDir::shutdown) fail with [`Error::Unflushed`].
 ///
 /// ```
-/// use std::sync::Arc;
 /// use kseg_format::{Offset, Timestamp};
 /// use kseg_log::append::WriterOptions;
 /// use kseg_log::{BatchWriter, Log, OpenOptions};
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let backend = kseg_io_backends::open("memory")?;
-/// let log = Arc::new(Log::open_unreplicated(std::path::Path::new("/data/lines-0"), OpenOptions::new(backend))?);
+/// let log = Log::open_unreplicated("/data/lines-0", OpenOptions::new(backend))?;
 /// let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
 /// for line in ["one", "two", "three"] {
 ///     writer.append(Some(Timestamp::new(1)), None, Some(line.as_bytes()), &[])?;
@@ -183,8 +185,9 @@ const HEADER_OVERHEAD_MAX: usize = 5 + 5;
 const COMPRESS_LATER_BYTES: usize = 4 << 10;
 
 impl BatchWriter {
-    /// Creates a writer that appends to `log`.
-    pub fn new(log: Arc<Log>, options: WriterOptions) -> Self {
+    /// Creates a writer that appends to `log`, which is a [`Log`] or an `Arc<Log>`.
+    pub fn new(log: impl Into<Arc<Log>>, options: WriterOptions) -> Self {
+        let log = log.into();
         let builder = builder_for(options);
         let config = config_of(&log);
         BatchWriter {
@@ -203,6 +206,8 @@ impl BatchWriter {
     }
 
     /// Buffers a record. If the current batch is full, appends it first and returns its result.
+    ///
+    /// A search by time does not find a record whose `timestamp` is `None`.
     ///
     /// # Errors
     /// A record that the topic does not accept fails alone, and buffered records are kept: [`Error::Validation`] for a missing

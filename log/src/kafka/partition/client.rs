@@ -50,7 +50,6 @@ impl Log {
 
 impl Inner {
     /// Rejects a record that cannot be stored in a batch with `codec`, whatever its contents. Nothing is copied.
-    #[cold]
     pub(super) fn check_before_copy(
         &self,
         codec: Codec,

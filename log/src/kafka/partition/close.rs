@@ -1,11 +1,19 @@
 //! Closing and abandoning a log.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+
+use kseg_io_backends::{OpenHow, RawFile};
 
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::{Inner, Log};
-use crate::sync::Ordering;
+use crate::sync::{Mutex, Ordering};
+
+/// The path and a handle of the last segment of a log that was closed while it had readers.
+///
+/// The readers continue in the files. The handle shows whether those still belong to the same log.
+pub(crate) type LastFile = Mutex<Option<(PathBuf, Arc<dyn RawFile>)>>;
 
 /// # Closing
 impl Log {
@@ -22,7 +30,7 @@ impl Log {
             }
             Ok(done)
         })??;
-        self.inner.waiters.wake_all();
+        self.inner.waiters.end();
         Ok(())
     }
 
@@ -99,6 +107,7 @@ impl Log {
                     drop(marks);
                     self.inner.settle_durable();
                     first = self.inner.checkpoint_closed();
+                    self.inner.keep_last_file();
                 }
                 Err(error) => {
                     self.inner.fence.set(error);
@@ -112,7 +121,9 @@ impl Log {
             // The directory is offline, so release the files without writing.
             self.abandon();
         }
-        self.inner.waiters.wake_all();
+        if self.inner.check_open().is_err() {
+            self.inner.waiters.end();
+        }
         closed
     }
 
@@ -132,6 +143,17 @@ impl Drop for Inner {
 }
 
 impl Inner {
+    /// Sets [`LastFile`] if a reader exists. If the file cannot be opened, the readers get [`Error::Closed`] at once.
+    fn keep_last_file(&self) {
+        let has_readers = Arc::strong_count(&self.last_file) > 1;
+        let Some(path) = self.segments().active().filter(|_| has_readers).map(|active| active.path()) else {
+            return;
+        };
+
+        let file = self.reader_backend.open(&path, OpenHow::Read);
+        *self.last_file.lock() = file.ok().map(|file| (path, file));
+    }
+
     /// Lets another writer open the folder.
     fn release_folder(&self) {
         self.headroom.release(&self.partition);
@@ -155,6 +177,6 @@ impl Inner {
         self.settle_failed(&"the log was abandoned");
         self.release_folder();
         drop((writer, sealed));
-        self.waiters.wake_all();
+        self.waiters.end();
     }
 }

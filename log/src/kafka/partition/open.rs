@@ -188,8 +188,8 @@ impl Log {
     /// watermark. For the only copy of the records, use [`open`](Log::open).
     ///
     /// The log excludes other writers until it is closed or dropped: another `Log` on the same folder, and a
-    /// [`LogDir`](crate::LogDir) or broker on its parent, in any process. Share it through an [`Arc`]. If another
-    /// folder later takes the path, its files are not accessed: see [`DirAnchor`].
+    /// [`LogDir`](crate::LogDir) or broker on its parent, in any process. If another folder
+    /// later takes the path, its files are not accessed: see [`DirAnchor`].
     ///
     /// The log start offset is stored whenever the caller raises it. The recovery point and high watermark are stored at each
     /// roll and on close. [`load_report`](Log::load_report) lists what recovery changed, and the records above the high watermark.
@@ -314,8 +314,10 @@ impl Log {
         );
 
         let settings = settings.map(Mutex::new);
-        let mut log =
-            Log { _flush_task: inner.group_commit.task_guard(), inner, report, resumed_at, settings };
+        let flush_task = inner.group_commit.task_guard();
+        let owner =
+            super::Owner { inner: Arc::clone(&inner), report, resumed_at, settings, _flush_task: flush_task };
+        let mut log = Log { inner, owner: Arc::new(owner) };
         if is_start_unsynced {
             log.inner.persist_start_file().inspect_err(|_| log.abandon())?;
         }
@@ -514,6 +516,7 @@ impl Inner {
             start_file,
             deleted: Default::default(),
             waiters: Waiters::new(shared.as_deref()),
+            last_file: Arc::default(),
             truncations: RwLock::new(Default::default()),
             closed: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),

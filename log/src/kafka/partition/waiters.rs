@@ -39,8 +39,8 @@ impl Condition {
 pub(crate) struct Waiters {
     /// Whether the table has entries. Relaxed, because the lock on the marks orders it.
     any: AtomicBool,
-    /// Whether the [`Log`] was dropped, after which no record can arrive.
-    log_dropped: AtomicBool,
+    /// Whether the log has been closed or dropped, after which no record can become readable.
+    has_ended: AtomicBool,
     table: Mutex<Table>,
 }
 
@@ -77,7 +77,10 @@ impl Waiters {
         result
     }
 
-    pub(crate) fn wake_all(&self) {
+    /// Fails the readers that have no records left. The offsets of the log must be final.
+    pub(crate) fn end(&self) {
+        // Pairs with the Acquire in `is_ready`.
+        self.has_ended.store(true, Ordering::Release);
         self.take_all().into_iter().for_each(Waker::wake);
     }
 
@@ -121,21 +124,10 @@ impl Log {
     }
 }
 
-impl Drop for Log {
-    fn drop(&mut self) {
-        note_drop();
-        self.inner.end_background_work();
-
-        // Pairs with the Acquire in `is_ready`.
-        self.inner.waiters.log_dropped.store(true, Ordering::Release);
-        self.inner.waiters.wake_all();
-    }
-}
-
 /// A wait for new records, created by [`Log::readable`] or [`RecordReader::readable`](crate::RecordReader::readable).
 ///
 /// Await it on any executor, or block with [`wait`](Self::wait). Dropping it cancels the wait. It fails with
-/// [`Error::Closed`](crate::Error::Closed) if the log is closed, abandoned or dropped first, and with
+/// [`Error::Closed`](crate::Error::Closed) once the log is closed or dropped and has no such record, and with
 /// [`Error::Offline`](crate::Error::Offline) if the data directory fails.
 #[must_use = "call `wait` or await the handle"]
 pub struct Readable {
@@ -193,9 +185,12 @@ impl Readable {
     fn is_ready(&self) -> Result<bool> {
         self.log.check_health()?;
         // Check for a close first, so that the marks include every record that preceded it.
-        let dropped = self.log.waiters.log_dropped.load(Ordering::Acquire);
-        let open = if dropped { Err(self.log.closed_error()) } else { self.log.check_open() };
-        if self.condition.holds(&self.log.marks()) { Ok(true) } else { open.map(|()| false) }
+        let has_ended = self.log.waiters.has_ended.load(Ordering::Acquire);
+
+        match self.condition.holds(&self.log.marks()) {
+            false if has_ended => Err(self.log.closed_error()),
+            holds => Ok(holds),
+        }
     }
 }
 

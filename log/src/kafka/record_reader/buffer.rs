@@ -364,6 +364,21 @@ impl RecordBuffer {
         true
     }
 
+    /// Returns the bytes of the batches.
+    pub(super) fn batches(&self) -> &[u8] {
+        &self.bytes[self.origin..self.len]
+    }
+
+    /// Skips the records of those `aborted` transactions that reach the buffered batches.
+    pub(super) fn skip_aborted(&mut self, aborted: &[AbortedTransaction]) {
+        let offsets = self.position()..self.offsets.end;
+        let reaching =
+            aborted.iter().filter(|txn| txn.first_offset < offsets.end && txn.last_offset >= offsets.start);
+
+        self.aborted = reaching.copied().collect();
+        self.aborted.sort_unstable_by_key(|txn| (txn.producer_id, txn.last_offset));
+    }
+
     /// Lets the next batch begin before the position. The source must have checked its offsets.
     pub(crate) fn allow_overlap(&mut self) {
         self.overlap_until = self.overlap_until.max(self.position());

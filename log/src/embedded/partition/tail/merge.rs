@@ -109,7 +109,7 @@ impl Inner {
                 if block.combine == Combine::Never {
                     merger.finish()?;
                     let bytes = block.bytes.slice_ref(batch.as_bytes());
-                    self.follow(bytes, LeaderEpoch::new(i32::MAX), false)?;
+                    self.follow(bytes, LeaderEpoch::new(i32::MAX))?;
                 } else {
                     merger.add(batch)?;
                 }
