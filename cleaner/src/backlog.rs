@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use kseg_format::Offset;
 use kseg_io_backends::internal::set_urgency;
-use kseg_log::internal::store::StoreLog;
 use kseg_log::{Log, TopicPartition};
 
 use crate::dirty::Rules;

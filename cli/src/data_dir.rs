@@ -8,7 +8,7 @@ use kseg_format::metadata_files::PartitionMetadata;
 use kseg_io_backends::{Backend, Overlay, StdBackend};
 use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::directory::{DirContents, DirKind, parse_dir_name};
-use kseg_log::internal::store::StoreDir;
+use kseg_log::internal::store::{forget_journal, open_for_tool};
 use kseg_log::internal::{inspect, own_files};
 use kseg_log::{Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 use kseg_repair::Severity;
@@ -79,9 +79,9 @@ impl DataDir {
         if access == Access::ReadOnly && !before.is_empty() {
             // This only hides the files. A replay in memory would race with a running writer, so `open_log` checks instead.
             kseg_journal::remove(&*backend, path)?;
-            LogDir::forget_journal(&backend, path)?;
+            forget_journal(&backend, path)?;
         }
-        let dir = LogDir::open_for_tool(path, LogDirOptions { sources: sources.clone(), ..options })?;
+        let dir = open_for_tool(path, LogDirOptions { sources: sources.clone(), ..options })?;
         let config = dir.resolver();
         let known = KnownSources {
             is_zookeeper: config.is_zookeeper_dir(),

@@ -54,11 +54,8 @@ fn correct_checksums(file: &mut [u8]) {
 
 fn open(backend: &Arc<dyn Backend>) -> kseg_log::Result<LogDir> {
     let scheduler = ManualScheduler::new(Arc::new(ManualClock::new(1000)));
-    LogDir::open_store(
-        Path::new(ROOT),
-        LogDirOptions { scheduler, ..LogDirOptions::new(backend.clone()) },
-        false,
-    )
+    StoreDir::open(Path::new(ROOT), LogDirOptions { scheduler, ..LogDirOptions::new(backend.clone()) }, false)
+        .map(StoreDir::into_inner)
 }
 
 fn closed_store() -> Arc<dyn Backend> {

@@ -554,8 +554,8 @@ fn a_deleted_log_never_writes_to_its_successor() {
 }
 
 /// Commits one record as a store does. It stays in the log's tail.
-fn commit_to_tail(dir: &LogDir, log: &Arc<Log>) -> kseg_log::Result<()> {
-    let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+fn commit_to_tail(dir: &StoreDir, log: &StoreLog) -> kseg_log::Result<()> {
+    let mut writer = BatchWriter::new(Arc::clone(log), WriterOptions::default());
     writer.try_buffer(None, None, Some(b"value"), &[])?;
 
     let mut commits = [Commit::new(log, log.appended_end(), vec![&mut writer], None)];
@@ -567,9 +567,15 @@ fn commit_to_tail(dir: &LogDir, log: &Arc<Log>) -> kseg_log::Result<()> {
 }
 
 /// Runs `body` on a log with offset 0 in its segment and offset 1 in its tail.
-fn tail_model(body: fn(Arc<LogDir>, Arc<Log>)) {
+fn tail_model(body: fn(Arc<StoreDir>, StoreLog)) {
     model(move || {
-        let (dir, log) = journalled();
+        let options = LogDirOptions { journal_bytes: Some(1 << 20), ..model::dir_options(memory()) };
+        let dir = Arc::new(StoreDir::open(Path::new("/d"), options, false).expect("a directory"));
+        dir.create_topic("t", 1, []).expect("a topic");
+        let log = dir.get_or_create(&TopicPartition::new("t", 0)).expect("a log");
+        append(&log, 0);
+        dir.commit(&[&log]).remove(0).expect("a commit");
+
         dir.limit_tails(1 << 20, 1 << 20);
         log.advance_high_watermark(Offset::new(1));
         commit_to_tail(&dir, &log).expect("a commit");
@@ -628,6 +634,22 @@ fn shutdown_during_the_write_of_a_tail_stores_it_once() {
         log.write_tail().expect("a write");
         let report = shutdown.join().expect("no panic").expect("a shutdown");
         assert!(report.failed.is_empty() && log.recovery_point().get() == 2, "{report:?}");
+    });
+}
+
+#[test]
+fn a_waiting_reader_gets_the_records_that_a_close_commits() {
+    model(|| {
+        let log = Log::open_unreplicated("/t-0", model::open_options(memory())).expect("a log");
+        log.append_record(None, Some(b"value")).expect("an append");
+        let mut reader = log.records(Offset::ZERO, Isolation::Committed).expect("a reader");
+
+        let closer = model::spawn(move || log.close());
+        reader.readable().wait().expect("the close commits the record");
+        assert_eq!(reader.next().expect("a record").expect("a read").offset, Offset::ZERO);
+
+        closer.join().expect("no panic").expect("a close");
+        assert!(matches!(reader.readable().wait(), Err(Error::Closed { .. })));
     });
 }
 

@@ -592,6 +592,21 @@ impl Log {
         self.inner.segments().size()
     }
 
+    /// Returns the size of the segments from the base offset `base` on.
+    #[doc(hidden)]
+    pub fn size_from(&self, base: Offset) -> u64 {
+        let segments = self.inner.segments();
+        segments
+            .size()
+            .saturating_sub(segments.size_before(marks::LogPosition { segment: base, position: 0 }))
+    }
+
+    /// Removes the deleted files that a scheduler [holds](Scheduler::holds_removals).
+    #[doc(hidden)]
+    pub fn remove_deleted_files(&self) {
+        self.inner.run_removals();
+    }
+
     /// Returns the most recent error from a background task, such as the flush after a roll, a file deletion
     /// or a checkpoint write. Only reopening the log clears it.
     pub fn last_background_error(&self) -> Option<BackgroundError> {

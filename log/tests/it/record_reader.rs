@@ -9,7 +9,6 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use kseg_format::Magic;
 use kseg_io_backends::{Call, Fault, Faulty, Moment, OpenHow, Through, Watched};
 use kseg_log::Isolation::{Committed, HighWatermark, LogEnd};
-use kseg_log::internal::store::StoreLog;
 use kseg_log::read::Readable;
 use kseg_log::record::{Bytes, Codec, LeaderEpoch, Timestamp};
 use kseg_log::{Error, Log, LogDir, Offset, RecordReader, TopicPartition};

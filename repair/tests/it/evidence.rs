@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kseg_format::Offset;
 use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss};
-use kseg_log::internal::store::StoreDir;
+use kseg_log::internal::store::open_for_tool;
 use kseg_log::{BatchWriter, Error, Isolation, Log, LogDir, LogManager, OpenOptions, Result};
 use kseg_repair::{Repair, StepKind};
 
@@ -125,14 +125,14 @@ fn after_a_kill_a_raised_last_offset_is_refused() {
 #[test]
 fn the_tool_keeps_and_applies_the_evidence_of_a_standalone_log() {
     let bench = killed("t-0", &[]);
-    let dir = LogDir::open_for_tool("/data".as_ref(), options(&bench)).unwrap();
+    let dir = open_for_tool("/data".as_ref(), options(&bench)).unwrap();
     let log = dir.get_or_create(&p(0), None).unwrap();
     lead(&log, 1, 1000, 100);
     log.sync().unwrap();
     drop((log, dir));
 
     edit(&bench, 6, |bytes| bytes.truncate(3 * BATCH));
-    let dir = LogDir::open_for_tool("/data".as_ref(), options(&bench)).unwrap();
+    let dir = open_for_tool("/data".as_ref(), options(&bench)).unwrap();
     assert!(matches!(dir.get(&p(0)), Err(Error::Lost { .. })));
     drop(dir);
     assert!(matches!(open(&bench), Err(Error::Lost { .. })));

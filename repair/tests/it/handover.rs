@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Backend, Loss, PowerLoss};
-use kseg_log::internal::store::StoreDir;
+use kseg_log::internal::store::{StoreDir, open_for_tool};
 use kseg_log::{Isolation, Log, LogDir, LogDirOptions, OpenOptions, Result};
 use kseg_repair::Repair;
 
@@ -41,8 +41,8 @@ impl Opened {
                 return Ok(Opened { log: Arc::new(log), dir: None });
             }
             Owner::Dir => LogDir::open_unreplicated(root, options)?,
-            Owner::Store => LogDir::open_store(root, options, false)?,
-            Owner::Tool => LogDir::open_for_tool(root, options)?,
+            Owner::Store => StoreDir::open(root, options, false)?.into_inner(),
+            Owner::Tool => open_for_tool(root, options)?,
         };
         let log = dir.get_or_create(&TopicPartition::new("t", 0), None)?;
         Ok(Opened { log, dir: Some(dir) })

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_log::Isolation;
 use kseg_log::internal::inspect::Offloaded;
-use kseg_log::internal::store::{Frozen, StoreDir, StoreLog};
+use kseg_log::internal::store::{Frozen, StoreLog};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
-use kseg_log::{Isolation, Log};
 
 use super::Failure;
 use super::cut::{Cut, ID_FILE, Listing, Source, Span};
@@ -49,7 +49,7 @@ impl OpenStore {
         OpenStore { catalog: store.catalog.clone(), overflow: store.overflow.clone() }
     }
 
-    fn log(&self, partition: &TopicPartition) -> Option<(Uuid, Arc<Log>)> {
+    fn log(&self, partition: &TopicPartition) -> Option<(Uuid, StoreLog)> {
         let topic = self.catalog.get(&partition.topic)?;
         Some((topic.id, topic.queues.get(&partition.partition.unsigned_abs())?.log().clone()))
     }
@@ -59,7 +59,7 @@ impl OpenStore {
     }
 
     /// Returns the base offset and path of each segment, in order.
-    pub(super) fn segments(log: &Log) -> kseg_log::Result<Vec<(Offset, PathBuf)>> {
+    pub(super) fn segments(log: &StoreLog) -> kseg_log::Result<Vec<(Offset, PathBuf)>> {
         let (sealed, active) = log.sealed_segments()?;
         let mut segments: Vec<_> =
             sealed.iter().map(|one| (one.base_offset(), one.segment().path())).collect();
@@ -90,7 +90,7 @@ impl OpenStore {
             let (starts, overflow, (ends, tails)) = Queue::while_frozen(queues(), || {
                 let starts = queues().map(start_of).collect();
                 let overflow = self.overflow.table();
-                let cut = |log: &Log| (log.readable_end(Isolation::HighWatermark), log.cut_tail());
+                let cut = |log: &StoreLog| (log.readable_end(Isolation::HighWatermark), log.cut_tail());
                 (starts, overflow, queues().map(|queue| cut(queue.log())).unzip())
             });
             Offsets { topics, starts, overflow, ends, tails }
@@ -126,7 +126,7 @@ impl OpenStore {
     }
 
     /// Treats the error of a deleted topic as a change.
-    fn failure(&self, log: &Arc<Log>, error: kseg_log::Error) -> Failure {
+    fn failure(&self, log: &StoreLog, error: kseg_log::Error) -> Failure {
         match self.catalog.topic_of(log) {
             Some(_) => Failure::Fatal(error.into()),
             None => self.changed(log.partition()),

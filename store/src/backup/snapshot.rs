@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, RawFile};
-use kseg_log::Log;
 use kseg_log::internal::store::{StoreLog, ensure_all_durable};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 
@@ -26,7 +25,7 @@ pub(super) struct Snapshot<'s> {
     store: OpenStore,
     maintenance: &'s Maintenance,
     /// The log of each partition, and its files at the cut.
-    partitions: BTreeMap<TopicPartition, (Arc<Log>, Listing)>,
+    partitions: BTreeMap<TopicPartition, (StoreLog, Listing)>,
     /// The cleaner's checkpoint at the cut.
     compacted: BTreeMap<TopicPartition, Offset>,
     /// The files that have not been opened yet, by their path at the cut.
@@ -80,7 +79,7 @@ impl<'s> Snapshot<'s> {
         Ok(cut)
     }
 
-    fn partition(&self, partition: &TopicPartition) -> Result<&(Arc<Log>, Listing), Failure> {
+    fn partition(&self, partition: &TopicPartition) -> Result<&(StoreLog, Listing), Failure> {
         self.partitions
             .get(partition)
             .ok_or_else(|| Failure::Changed(self.path().join(partition.to_string())))

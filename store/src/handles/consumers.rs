@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kseg_log::TopicPartition;
-use kseg_log::internal::store::{StoreLog, ensure_durable_async};
+use kseg_log::internal::store::ensure_durable_async;
 
 use crate::handles::store::Shared;
 use crate::tasks::worker::Lane;

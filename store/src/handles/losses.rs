@@ -3,8 +3,6 @@
 use std::fmt;
 use std::ops::Range;
 
-use kseg_log::internal::store::StoreDir;
-
 use crate::Store;
 use crate::convert::from_offsets;
 

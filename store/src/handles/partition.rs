@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kseg_log::Isolation;
 use kseg_log::internal::store::StoreLog;
-use kseg_log::{Isolation, Log};
 
 use crate::error::Result;
 use crate::handles::store::Shared;
@@ -202,7 +202,7 @@ impl Partition {
         self.log().readable_end(Isolation::HighWatermark).get().unsigned_abs()
     }
 
-    pub(crate) fn log(&self) -> &Arc<Log> {
+    pub(crate) fn log(&self) -> &StoreLog {
         self.queue.log()
     }
 }

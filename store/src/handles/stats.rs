@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kseg_format::Uuid;
 use kseg_log::Isolation;
-use kseg_log::internal::store::{ClosedLog, StoreDir, StoreLog};
+use kseg_log::internal::store::ClosedLog;
 
 use crate::Store;
 use crate::convert::from_offsets;

@@ -11,14 +11,13 @@ use kseg_io_backends::{BackendSpec, Engine, Kind, StdBackend};
 use kseg_log::config::{ConfigOrigin, ConfigResolver, ConfigSources};
 use kseg_log::directory::{DirContents, parse_dir_name};
 use kseg_log::internal::inspect::{DirSnapshot, DirState, check_version};
-use kseg_log::internal::store::StoreDir;
+use kseg_log::internal::store::is_large_closed_store;
 use kseg_log::runtime::{Scheduler, ThreadScheduler};
 use kseg_log::{LogConfig, LogDir, LogDirOptions};
 use kseg_repair::internal::unattended::{Accept, open_store, repair_store_into};
 
 use crate::handles::store::Shared;
-use crate::open::losses;
-use crate::open::{import, recovery};
+use crate::open::{import, losses, recovery};
 use crate::space::removals::DirScheduler;
 use crate::space::reserve::{Reserve, ReserveBackend};
 use crate::sync::Mutex;
@@ -27,8 +26,7 @@ use crate::topics::config::{base_config, millis};
 use crate::topics::positions::{Overflow, Positions, Replay};
 use crate::topics::repair::describe;
 use crate::upkeep::maintenance::Maintenance;
-use crate::write::queue::Limits;
-use crate::write::queue::OnDamage;
+use crate::write::queue::{Limits, OnDamage};
 use crate::{ArchiveHook, Backend, Error, ErrorKind, ReadOnlyStore, Result, Store, backup};
 
 /// The facts about a directory that decide whether a failed open is followed by a repair.
@@ -498,8 +496,7 @@ fn inspect(backend: &dyn Backend, path: &Path, may_create: bool, found: &mut Fin
             found.is_live_copy = snapshot.state() == DirState::CopyOfOpen;
 
             // This saves a visit to each folder. In a copy, one can belong to a topic that the other files do not list.
-            if LogDir::is_large_closed_store(backend, &snapshot) || snapshot.state() == DirState::CopyOverOpen
-            {
+            if is_large_closed_store(backend, &snapshot) || snapshot.state() == DirState::CopyOverOpen {
                 return Ok(base_config());
             }
             let resolver = ConfigResolver::read(backend, path, &ConfigSources::default())?;

@@ -8,7 +8,6 @@ use kseg_log::TopicPartition;
 use kseg_log::internal::inspect;
 use kseg_log::internal::inspect::DirSnapshot;
 use kseg_log::internal::own_files::FORWARDED;
-use kseg_log::internal::store::StoreLog;
 
 use crate::backup::{OpenStore, Source};
 use crate::handles::consumers::resolve;

@@ -16,7 +16,6 @@ use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::directory::DirContents;
 use kseg_log::internal::inspect::Offloaded;
 use kseg_log::internal::own_files::deletion_marker;
-use kseg_log::internal::store::StoreDir;
 use kseg_log::internal::{inspect, own_files};
 
 use super::builder::Purpose;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kseg_format::Uuid;
 use kseg_log::TopicPartition;
-use kseg_log::internal::store::{ClosedLog, StoreDir};
+use kseg_log::internal::store::ClosedLog;
 
 use crate::topics::catalog::Catalog;
 use crate::topics::dormant::Dormant;

@@ -9,7 +9,7 @@ use kseg_format::Uuid;
 use kseg_io_backends::Entry;
 use kseg_log::TopicPartition;
 use kseg_log::directory::LoadOptions;
-use kseg_log::internal::store::{ErrorClass, StoreDir, ensure_all_durable, is_permission_denied};
+use kseg_log::internal::store::{ErrorClass, ensure_all_durable, is_permission_denied};
 
 use crate::handles::store::Shared;
 use crate::open::{losses, positions};

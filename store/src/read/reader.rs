@@ -11,7 +11,7 @@ use std::future::poll_fn;
 use std::time::SystemTime;
 
 use kseg_log::Isolation;
-use kseg_log::internal::store::{StoreLog, try_record_async};
+use kseg_log::internal::store::try_record_async;
 
 use self::cursor::Cursor;
 use self::load::Load;

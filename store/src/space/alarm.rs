@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use kseg_log::Log;
+use kseg_log::internal::store::StoreLog;
 
 use crate::sync::{AtomicU64, OnceLock, Ordering};
 
@@ -28,7 +28,7 @@ impl SpaceAlarm {
     }
 
     /// Queries the free space on the disk of `log`, unless the alarm is off.
-    pub(crate) fn check(&self, log: &Log) {
+    pub(crate) fn check(&self, log: &StoreLog) {
         let Some(ring) = self.ring.get() else { return };
         let threshold = self.threshold.load(Ordering::Relaxed);
         if threshold == 0 {

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{Batch, Offset, Timestamp, Uuid};
+use kseg_log::LogConfig;
 use kseg_log::cleanup::{RetentionLimit, SegmentFacts, plan_retention};
 use kseg_log::internal::inspect::Offloaded;
 use kseg_log::internal::store::{RecordBuffer, StoreLog};
-use kseg_log::{Log, LogConfig};
 
 use crate::space::remote::{Chunk, Chunks, Key, Remote, archive_error};
 use crate::space::reserve::Permit;
@@ -24,7 +24,7 @@ const LOW_SPACE_BYTES: u64 = 64 << 20;
 #[derive(Debug)]
 pub(crate) struct Offload {
     pub(crate) key: Key,
-    log: Arc<Log>,
+    log: StoreLog,
     archive: Option<Arc<dyn Remote>>,
     /// Set before the first segment is offloaded. Never held across I/O.
     offloaded: Mutex<Option<Offloaded>>,
@@ -52,7 +52,7 @@ pub(crate) fn not_attached(folder: &Path, offloaded: &Offloaded, local_start: Of
 impl Offload {
     /// Returns `None` for a partition that has all of its records on disk and no archive.
     pub(crate) fn open(
-        log: &Arc<Log>,
+        log: &StoreLog,
         id: Uuid,
         archive: Option<&Arc<dyn Remote>>,
     ) -> Result<Option<Arc<Offload>>> {

@@ -4,15 +4,15 @@
 
 use std::sync::Arc;
 
-use kseg_log::internal::store::{StoreDir, StoreLog, is_deleted_folder_of};
+use kseg_log::Log;
+use kseg_log::internal::store::{StoreDir, is_deleted_folder_of};
 use kseg_log::runtime::{Scheduler, Task};
-use kseg_log::{Log, LogDir};
 
 use crate::space::reserve::Permit;
 use crate::sync::Mutex;
 
 /// Removes all deleted files, and waits for those that other threads are removing.
-pub(crate) fn all(dir: &LogDir) {
+pub(crate) fn all(dir: &StoreDir) {
     let _permit = Permit::new();
     dir.remove_deleted_files();
 }
@@ -24,13 +24,13 @@ pub(crate) fn of_log(log: &Log) {
 }
 
 /// Removes the folders of the deleted `topic`. Returns whether any removal has succeeded.
-pub(crate) fn of_topic(dir: &LogDir, topic: &str) -> bool {
+pub(crate) fn of_topic(dir: &StoreDir, topic: &str) -> bool {
     let _permit = Permit::new();
     dir.remove_deleted_folders(&|folder| is_deleted_folder_of(folder, topic))
 }
 
 /// Removes the deleted folders, except those of the topics in `removing`.
-pub(crate) fn of_left_folders(dir: &LogDir, removing: &Mutex<Vec<String>>) {
+pub(crate) fn of_left_folders(dir: &StoreDir, removing: &Mutex<Vec<String>>) {
     let _permit = Permit::new();
     dir.remove_deleted_folders(&|folder| {
         !removing.lock().iter().any(|topic| is_deleted_folder_of(folder, topic))

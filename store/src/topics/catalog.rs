@@ -17,7 +17,7 @@ use kseg_log::directory::LoadOptions;
 use kseg_log::internal::own_files::{POSITIONS_TOPIC, deletion_marker};
 use kseg_log::internal::store::{StoreDir, StoreLog, sync_folders};
 use kseg_log::runtime::Scheduler;
-use kseg_log::{Log, LogConfig, LogDir, TopicPartition};
+use kseg_log::{Log, LogConfig, TopicPartition};
 
 use crate::space::alarm::SpaceAlarm;
 use crate::space::offload::Offload;
@@ -42,7 +42,7 @@ pub(crate) const EXTRA_FOLDER: &str = "the topic has fewer partitions, so the st
 pub(crate) const LOAD_THREADS: usize = 8;
 
 pub(crate) struct Catalog {
-    pub(crate) dir: Arc<LogDir>,
+    pub(crate) dir: Arc<StoreDir>,
     pub(crate) committer: Option<Arc<Committer>>,
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) reserve: Arc<Reserve>,
@@ -91,14 +91,14 @@ pub(crate) struct TopicState {
 }
 
 impl TopicState {
-    pub(crate) fn logs(&self) -> impl Iterator<Item = &Arc<Log>> {
+    pub(crate) fn logs(&self) -> impl Iterator<Item = &StoreLog> {
         self.queues.values().map(|queue| queue.log())
     }
 }
 
 impl Catalog {
     pub(crate) fn new(
-        dir: LogDir,
+        dir: StoreDir,
         backend: Arc<dyn Backend>,
         reserve: Arc<Reserve>,
         timer: Arc<dyn Scheduler>,
@@ -180,7 +180,7 @@ impl Catalog {
             let log = if was_dormant {
                 self.get_dormant(&partition)?
             } else {
-                self.dir.get_or_create(&partition, None)?
+                self.dir.get_or_create(&partition)?
             };
             // After a crash the high watermark is stale, and records may be only in the page cache.
             log.ensure_durable()?;

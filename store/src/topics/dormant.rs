@@ -3,12 +3,10 @@
 //! A large store that was closed cleanly trusts its manifest, and checks a topic's files on first use. A visit to each
 //! folder would make every open pay for all topics.
 
-use std::sync::Arc;
-
 use kseg_format::Uuid;
 use kseg_log::diagnostics::LoadReport;
 use kseg_log::internal::store::{ClosedLog, StoreLog};
-use kseg_log::{Isolation, Log, TopicPartition};
+use kseg_log::{Isolation, TopicPartition};
 
 use crate::topics::catalog::Catalog;
 use crate::write::queue::OnDamage;
@@ -87,13 +85,13 @@ impl Catalog {
     }
 
     /// Opens a log of a dormant topic. The store's recovery report is complete, so damage is a background error.
-    pub(super) fn get_dormant(&self, partition: &TopicPartition) -> Result<Arc<Log>> {
+    pub(super) fn get_dormant(&self, partition: &TopicPartition) -> Result<StoreLog> {
         self.open_dormant(partition).inspect_err(|error| {
             self.topics.lock().failed.insert(partition.topic.clone(), error.to_string());
         })
     }
 
-    fn open_dormant(&self, partition: &TopicPartition) -> Result<Arc<Log>> {
+    fn open_dormant(&self, partition: &TopicPartition) -> Result<StoreLog> {
         let folder = self.dir.path().join(partition.to_string());
         let mut warnings = Vec::new();
         let failed_in_recovery =
@@ -102,7 +100,7 @@ impl Catalog {
             Err(error) => self.repair_and_open(partition, error, &mut warnings).map(Some),
             // The manifest knows of no records in it. Recovery would have created the folder too.
             Ok(None) if failed_in_recovery || self.limits.on_damage == OnDamage::Repair => {
-                self.dir.get_or_create(partition, None).map(Some)
+                self.dir.get_or_create(partition).map(Some)
             }
             opened => opened,
         };

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use kseg_log::TopicPartition;
 use kseg_log::internal::own_files::POSITIONS_TOPIC;
-use kseg_log::internal::store::{ErrorClass, StoreDir};
-use kseg_log::{Log, TopicPartition};
+use kseg_log::internal::store::{ErrorClass, StoreLog};
 use kseg_repair::internal::unattended::{Extent, limit_saved_files, repair_unopened};
 use kseg_repair::{Step, StepKind};
 
@@ -23,7 +23,7 @@ impl Catalog {
         partition: &TopicPartition,
         error: kseg_log::Error,
         warnings: &mut Vec<String>,
-    ) -> kseg_log::Result<Arc<Log>> {
+    ) -> kseg_log::Result<StoreLog> {
         if ErrorClass::of(&error) != ErrorClass::Corrupt {
             return Err(error);
         }
@@ -32,7 +32,7 @@ impl Catalog {
         let is_strict = self.limits.on_damage == OnDamage::Report;
         if is_strict && !self.has_current_copy(partition) {
             return match repair(Extent::Deleted) {
-                Ok(steps) if !steps.is_empty() => self.dir.get_or_create(partition, None),
+                Ok(steps) if !steps.is_empty() => self.dir.get_or_create(partition),
                 Err(failure) if ErrorClass::of(&failure) != ErrorClass::Corrupt => Err(failure),
                 _ => Err(error),
             };
@@ -41,7 +41,7 @@ impl Catalog {
         let steps = repair(if is_strict { Extent::Redundant } else { Extent::Damaged })?;
         warnings.push(format!("accepted this loss: {error}"));
         warnings.extend(describe(&steps));
-        self.dir.get_or_create(partition, None)
+        self.dir.get_or_create(partition)
     }
 
     /// Returns whether `partition` holds the consumer positions, and their snapshot covers all saves in its segments.

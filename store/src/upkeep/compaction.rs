@@ -7,6 +7,7 @@ use std::time::Duration;
 use kseg_cleaner::internal::{Host, Rules, Sections, Space};
 use kseg_cleaner::{Cleaner, Manager};
 use kseg_format::{Offset, Timestamp};
+use kseg_log::internal::store::StoreLog;
 use kseg_log::{Log, LogConfig, TopicPartition};
 
 use crate::space::removals;
@@ -45,7 +46,7 @@ impl Needs {
         self.0.retain(|_, known| known.need == Need::None);
     }
 
-    pub(super) fn of(&mut self, manager: &Manager, log: &Log) -> Result<Need> {
+    pub(super) fn of(&mut self, manager: &Manager, log: &StoreLog) -> Result<Need> {
         let config = log.config();
         let active = log.active_base_offset()?;
         if !config.cleanup_policy.compact {
@@ -81,14 +82,14 @@ impl Needs {
 }
 
 /// Returns whether logs with these needs call for a pass.
-pub(super) fn is_pass_due(needs: &[(Arc<Log>, Need)]) -> bool {
+pub(super) fn is_pass_due(needs: &[(StoreLog, Need)]) -> bool {
     let mut dirty = Vec::new();
     let mut enough = Space::Exhausted;
     for (log, need) in needs {
         match *need {
             Need::None => {}
             Need::IfShortOfSpace(bytes, space) => {
-                dirty.push((&**log, bytes));
+                dirty.push((&***log, bytes));
                 enough = enough.min(space);
             }
             Need::Due => return true,

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use kseg_log::Offset;
 use kseg_log::internal::store::StoreLog;
-use kseg_log::{Log, Offset};
 
 use crate::convert::at_offset;
 use crate::space::reserve::Permit;
@@ -71,7 +71,7 @@ fn is_complete(queue: &Queue, offset: Offset) -> bool {
 }
 
 /// Returns whether a roll or the removal of a segment is worth its syncs. Does no I/O.
-fn is_reclaim_due(log: &Log) -> bool {
+fn is_reclaim_due(log: &StoreLog) -> bool {
     let sizes = log.sizes();
     // The cleaner may be rewriting the segments of a compacted log.
     if sizes.total - sizes.readable < RECLAIM_BYTES || log.config().cleanup_policy.compact {
@@ -118,7 +118,7 @@ fn store(catalog: &Catalog, queue: &Queue, offset: Offset) -> Result<()> {
 }
 
 /// Writes the tail if it has records below `offset`. Returns whether the segments then have all of those.
-fn reaches_segments(log: &Log, offset: Offset) -> bool {
+fn reaches_segments(log: &StoreLog, offset: Offset) -> bool {
     offset <= log.high_watermark() || log.write_tail().is_ok()
 }
 
@@ -170,7 +170,7 @@ fn delete_in_steps(catalog: &Catalog, queue: &Queue, offset: Offset) -> Result<(
 }
 
 /// Returns the offset up to which the next step deletes the tail, and the size of the batches that it must write.
-fn next_step(log: &Log, offset: Offset) -> (Offset, u64) {
+fn next_step(log: &StoreLog, offset: Offset) -> (Offset, u64) {
     let mut end = offset;
     let mut size = 0;
     for batch in log.cut_tail().batches_from(log.high_watermark()) {
@@ -202,12 +202,12 @@ fn store_once(catalog: &Catalog, queue: &Queue, offset: Offset, reclaim_bytes: u
 }
 
 /// Returns the size of the deleted records that are still on disk.
-pub(crate) fn deleted_bytes(log: &Log) -> u64 {
+pub(crate) fn deleted_bytes(log: &StoreLog) -> u64 {
     log.size().saturating_sub(log.readable_size())
 }
 
 /// Returns whether the active segment holds enough deleted records to be rolled, or no others.
-pub(crate) fn should_roll(log: &Log) -> Result<bool> {
+pub(crate) fn should_roll(log: &StoreLog) -> Result<bool> {
     Ok(is_mostly_deleted(log.active_size()?, log.readable_size()))
 }
 

@@ -29,7 +29,7 @@ use kseg_format::{Offset, Uuid};
 use kseg_io_backends::internal::as_background;
 use kseg_log::internal::store::{ErrorClass, StoreLog};
 use kseg_log::runtime::{Scheduler, SystemClock};
-use kseg_log::{Log, LogConfig, TopicPartition};
+use kseg_log::{LogConfig, TopicPartition};
 
 use super::compaction::{self, Need, Needs};
 use super::repair::{Repairs, repair_known};
@@ -333,17 +333,17 @@ impl Maintenance {
         state: &mut State,
         queues: &[Arc<Queue>],
         failed: &mut Vec<(TopicPartition, Error)>,
-    ) -> Vec<(Arc<Log>, Need)> {
+    ) -> Vec<(StoreLog, Need)> {
         let mut needs = Vec::new();
         state.needs.forget_deleted(&self.catalog);
 
         for log in queues.iter().map(|queue| queue.log()) {
             match state.needs.of(&self.manager, log) {
-                Ok(Need::Due) => needs.push((Arc::clone(log), Need::Due)),
+                Ok(Need::Due) => needs.push((log.clone(), Need::Due)),
                 Ok(need) => {
                     // Retention may have deleted the segments whose compaction failed.
                     self.manager.clear_uncleanable(log.partition());
-                    needs.push((Arc::clone(log), need));
+                    needs.push((log.clone(), need));
                 }
                 Err(error) if self.catalog.topic_of(log).is_some() => {
                     failed.push((log.partition().clone(), error))
@@ -517,7 +517,7 @@ fn is_managed(config: &LogConfig, archived: bool) -> bool {
     config.cleanup_policy.compact || retention_limits(config, archived) != (None, None)
 }
 
-fn maintain(log: &Log, archived: bool) -> Result<()> {
+fn maintain(log: &StoreLog, archived: bool) -> Result<()> {
     log.check_active_file()?;
 
     let _permit = Permit::new();
@@ -532,7 +532,7 @@ fn maintain(log: &Log, archived: bool) -> Result<()> {
     Ok(rolled?)
 }
 
-fn delete_old_segments(log: &Log, archived: bool) -> Result<()> {
+fn delete_old_segments(log: &StoreLog, archived: bool) -> Result<()> {
     let _permit = Permit::new();
     if log.delete_segments(!archived)?.deleted > 0 {
         // Otherwise a power loss could bring the segments back.
@@ -542,7 +542,7 @@ fn delete_old_segments(log: &Log, archived: bool) -> Result<()> {
 }
 
 /// Returns whether the active segment delays retention or compaction, which work on whole segments.
-fn needs_roll(log: &Log, archived: bool) -> Result<bool> {
+fn needs_roll(log: &StoreLog, archived: bool) -> Result<bool> {
     let (config, size) = (log.config(), log.active_size()?);
     let (bytes, ms) = retention_limits(&config, archived);
     let mut max_age_ms = ms.map_or(i64::MAX, |ms| ms / i64::from(SEGMENTS_PER_LIMIT));

@@ -4,8 +4,9 @@
 use std::ops::Range;
 
 use kseg_format::{Batches, Offset};
+use kseg_log::Isolation;
 use kseg_log::cleanup::{Finished, SealedSegment};
-use kseg_log::{Isolation, Log};
+use kseg_log::internal::store::StoreLog;
 
 use crate::topics::retention::SEGMENT_BYTES_MIN;
 use crate::upkeep::deletion::{RECLAIM_BYTES, deleted_bytes};
@@ -16,7 +17,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// Returns the number of bytes above the size limit, if the log exceeds both twice the limit and the limit plus one
 /// minimum segment.
-pub(super) fn excess_bytes(log: &Log) -> Option<u64> {
+pub(super) fn excess_bytes(log: &StoreLog) -> Option<u64> {
     let config = log.config();
     let limit = config.retention_size_max().filter(|_| config.cleanup_policy.delete)?;
     Some(log.size().saturating_sub(limit))
@@ -25,7 +26,7 @@ pub(super) fn excess_bytes(log: &Log) -> Option<u64> {
 
 /// Replaces the oldest segment with its last batches, if the log is far above its size limit or more than half of that
 /// segment is deleted. At least the limit remains.
-pub(crate) fn shrink(log: &Log, apply_limit: bool) -> Result<()> {
+pub(crate) fn shrink(log: &StoreLog, apply_limit: bool) -> Result<()> {
     let (over_limit, deleted) = (excess_bytes(log).filter(|_| apply_limit), deleted_bytes(log));
     if over_limit.is_none() && deleted <= RECLAIM_BYTES {
         return Ok(());
@@ -54,7 +55,7 @@ pub(crate) fn shrink(log: &Log, apply_limit: bool) -> Result<()> {
 /// Deletes the oldest batches if the records beyond the size limit take too much of the room below the `cap`.
 ///
 /// Whole segments can keep a quarter more than the limit. Deleted records do not count towards the cap, so nothing is copied.
-pub(crate) fn trim_below_cap(log: &Log, cap: u64) -> Result<()> {
+pub(crate) fn trim_below_cap(log: &StoreLog, cap: u64) -> Result<()> {
     let config = log.config();
     let Some(limit) =
         config.retention_size_max().filter(|&limit| config.cleanup_policy.delete && limit < cap)
@@ -90,7 +91,7 @@ pub(crate) fn trim_below_cap(log: &Log, cap: u64) -> Result<()> {
 }
 
 /// Returns the base offset of the last batch that starts at or before the byte `position` of the segment with these `offsets`.
-fn batch_at(log: &Log, offsets: Range<Offset>, position: u64) -> Result<Offset> {
+fn batch_at(log: &StoreLog, offsets: Range<Offset>, position: u64) -> Result<Offset> {
     let mut found = offsets.start;
     let (mut low, mut high) = (log.log_start_offset().max(offsets.start).get(), offsets.end.get());
     while low < high {
@@ -105,7 +106,7 @@ fn batch_at(log: &Log, offsets: Range<Offset>, position: u64) -> Result<Offset> 
     Ok(found)
 }
 
-fn copy_from(log: &Log, oldest: &SealedSegment, base: Offset) -> Result<Finished> {
+fn copy_from(log: &StoreLog, oldest: &SealedSegment, base: Offset) -> Result<Finished> {
     let copy = log.begin_replacement(base)?;
     // The first batch may begin below the log start offset.
     let mut next = base.max(log.log_start_offset());

@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use kseg_log::internal::store::StoreDir;
 use kseg_log::{Offset, TopicPartition};
 use kseg_repair::internal::unattended::Extent;
 

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
-use kseg_log::Log;
+use kseg_log::internal::store::StoreLog;
 
 use crate::error::{Error, Result};
 use crate::sync::{AtomicU64, OnceLock, Ordering, may_block};
@@ -37,7 +37,7 @@ pub(crate) struct Failure {
 }
 
 impl Ledger {
-    pub(crate) fn new(queue: Weak<Queue>, log: &Log) -> Arc<Ledger> {
+    pub(crate) fn new(queue: Weak<Queue>, log: &StoreLog) -> Arc<Ledger> {
         Arc::new(Ledger {
             queue,
             finished: AtomicU64::new(0),

@@ -38,9 +38,9 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use kseg_cleaner::internal::Waiting;
+use kseg_log::Offset;
 use kseg_log::internal::store::{Deletions, SHARED_BYTES_MAX, StoreLog};
 use kseg_log::runtime::Scheduler;
-use kseg_log::{Log, Offset};
 use kseg_repair::internal::unattended::KnownDamage;
 
 use self::atomic::Atomic;
@@ -111,7 +111,7 @@ pub(crate) struct Cleanup {
 
 #[derive(Debug)]
 pub(crate) struct Queue {
-    log: Arc<Log>,
+    log: StoreLog,
     timer: Arc<dyn Scheduler>,
     /// `None` if the store has no journal.
     committer: Option<Arc<Committer>>,
@@ -260,7 +260,7 @@ impl State {
 impl Queue {
     /// Creates a durable queue.
     pub(crate) fn new(
-        log: Arc<Log>,
+        log: StoreLog,
         timer: Arc<dyn Scheduler>,
         committer: Option<Arc<Committer>>,
         limits: Limits,
@@ -305,7 +305,7 @@ impl Queue {
         })
     }
 
-    pub(crate) fn log(&self) -> &Arc<Log> {
+    pub(crate) fn log(&self) -> &StoreLog {
         &self.log
     }
 

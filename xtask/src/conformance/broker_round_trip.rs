@@ -175,7 +175,7 @@ fn open_dir(data: &Path) -> Result<LogDir, String> {
 
 /// Loads every partition, including the broker's internal topics.
 fn load_all(dir: &LogDir) -> Outcome {
-    let options = LoadOptions { threads: 2, is_stray: &|_, _| false, progress: &|_| {} };
+    let options = LoadOptions::default();
     let summary = dir.load_all(options).map_err(|e| e.to_string())?;
     let failed: Vec<String> = summary.failed.iter().map(|(p, e)| format!("{p}: {e}")).collect();
     if failed.is_empty() && summary.stray.is_empty() {

@@ -9,8 +9,7 @@ use super::{Abort, Commit};
 use crate::embedded::journal::SharedJournal;
 use crate::embedded::store_api::{StoreDir, StoreLog};
 use crate::error::Result;
-use crate::kafka::dir::{LogDir, LogDirOptions};
-use crate::kafka::partition::Log;
+use crate::kafka::dir::LogDirOptions;
 use crate::kafka::partition::batch_writer::{BatchWriter, WriterOptions, options_for_topic};
 use crate::kafka::partition::read::Isolation;
 use crate::runtime::{ManualClock, ManualScheduler};
@@ -20,8 +19,8 @@ pub(crate) struct Fixture {
     pub(crate) faulty: Arc<Faulty>,
     pub(crate) metered: Arc<Metered>,
     pub(crate) timer: Arc<ManualScheduler>,
-    pub(crate) dir: LogDir,
-    pub(crate) logs: Vec<Arc<Log>>,
+    pub(crate) dir: StoreDir,
+    pub(crate) logs: Vec<StoreLog>,
 }
 
 impl Fixture {
@@ -53,19 +52,16 @@ impl Fixture {
         let timer = ManualScheduler::new(clock.clone());
         let options =
             LogDirOptions { clock, scheduler: timer.clone(), ..LogDirOptions::new(metered.clone()) };
-        let dir = LogDir::open_store(
-            "/d".as_ref(),
-            LogDirOptions { journal_bytes: Some(128 << 20), ..options },
-            false,
-        )
-        .unwrap();
+        let dir =
+            StoreDir::open("/d".as_ref(), LogDirOptions { journal_bytes: Some(128 << 20), ..options }, false)
+                .unwrap();
         dir.limit_tails(32 << 20, 64 << 10);
         Fixture { disk, faulty, metered, timer, dir, logs: Vec::new() }
     }
 
     fn open_logs(&mut self, count: i32) {
         for index in 0..count {
-            let log = self.dir.get_or_create(&TopicPartition::new("t", index), None).unwrap();
+            let log = self.dir.get_or_create(&TopicPartition::new("t", index)).unwrap();
             log.advance_high_watermark(log.log_end_offset());
             self.logs.push(log);
         }
@@ -79,7 +75,7 @@ impl Fixture {
     pub(crate) fn writer_at(&self, index: usize, size: usize, times: &[i64]) -> BatchWriter {
         let log = &self.logs[index];
         let mut writer = BatchWriter::new(
-            log.clone(),
+            Arc::clone(log),
             WriterOptions { is_tracked: false, ..options_for_topic(&log.config(), 1 << 20) },
         );
         for &time in times {

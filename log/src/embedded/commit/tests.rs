@@ -5,7 +5,6 @@ use kseg_io_backends::{Call, Fault, Loss};
 
 use super::fixture::Fixture;
 use super::{Commit, SHARED_BYTES_MAX};
-use crate::embedded::store_api::{StoreDir, StoreLog};
 use crate::error::Error;
 
 #[test]

@@ -22,7 +22,7 @@ use crate::kafka::partition::Log;
 use crate::own_files::{MANIFEST, OLD_RESUME_POINTS};
 
 impl LogDir {
-    /// See [`StoreDir::forget_journal`](crate::store_api::StoreDir::forget_journal).
+    /// See [`forget_journal`](crate::embedded::store_api::forget_journal).
     pub(crate) fn withdraw_journal_claim(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
         let stored = DirSnapshot::read(&**backend, root)?.stored;
         if stored.manifest.journal.is_none() {

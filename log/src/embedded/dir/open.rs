@@ -30,9 +30,8 @@ use crate::runtime::removals::Removals;
 use crate::sync::Mutex;
 
 impl LogDir {
-    /// Works like `StoreDir::open_store`, with the analyses and repairs of `repairer`.
-    #[doc(hidden)]
-    pub fn open_for_store(
+    /// See [`StoreDir::open_repairing`](crate::embedded::store_api::StoreDir::open_repairing).
+    pub(crate) fn open_for_store(
         path: &Path,
         mut options: LogDirOptions,
         accept_loss: bool,
@@ -53,7 +52,7 @@ impl LogDir {
         locked.begin_with(repair.filter(|_| lacks_room))
     }
 
-    /// See [`StoreDir::open_for_tool`](crate::store_api::StoreDir::open_for_tool).
+    /// See [`open_for_tool`](crate::embedded::store_api::open_for_tool).
     pub(crate) fn open_protected(path: &Path, options: LogDirOptions) -> Result<LogDir> {
         let mut options = LogDirOptions { protect_durable_records: true, sync_before_roll: true, ..options };
         let mut opening = Opening::new(Mode::Replica, &mut options);

@@ -101,7 +101,7 @@ impl LogDir {
 }
 
 impl LogDir {
-    /// See [`StoreDir::is_large_closed_store`](crate::store_api::StoreDir::is_large_closed_store).
+    /// See [`is_large_closed_store`](crate::embedded::store_api::is_large_closed_store).
     pub(crate) fn has_trusted_folders(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<bool> {
         let path = snapshot.root();
         Ok(snapshot.is_closed()
@@ -116,7 +116,7 @@ pub(super) fn trusts_folders(stored: &Stored) -> bool {
 }
 
 impl DirInner {
-    /// See [`StoreDir::find_untouched`](crate::store_api::StoreDir::find_untouched).
+    /// See [`StoreDir::find_untouched`](crate::embedded::store_api::StoreDir::find_untouched).
     pub(crate) fn find_untouched(&self) -> Result<BTreeMap<TopicPartition, ClosedLog>> {
         let _call = self.serve()?;
         let table = self.shared.store.resume.table.lock().clone();

@@ -8,7 +8,6 @@ use kseg_io_backends::{Backend, Call, Fault, Loss};
 use super::claim::After;
 use super::schedule::Task;
 use crate::embedded::commit::fixture::Fixture;
-use crate::embedded::store_api::{StoreDir, StoreLog};
 use crate::error::Error;
 use crate::sync::Ordering;
 

@@ -12,7 +12,7 @@ use crate::files::config::topics_file::Topic;
 use crate::files::start_file::StartFile;
 
 impl LogDir {
-    /// See [`StoreDir::import_topic`](crate::store_api::StoreDir::import_topic).
+    /// See [`StoreDir::import_topic`](crate::embedded::store_api::StoreDir::import_topic).
     pub(crate) fn import<'a>(
         &self,
         name: &str,

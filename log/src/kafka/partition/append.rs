@@ -459,7 +459,7 @@ impl Inner {
     }
 
     pub(crate) fn follow(self: &Arc<Self>, batches: Bytes, leader_epoch: LeaderEpoch) -> Result<Appended> {
-        let Some(mut seen) = self.check_batches(&batches, Origin::Replication, leader_epoch)? else {
+        let Some(seen) = self.check_batches(&batches, Origin::Replication, leader_epoch)? else {
             return Ok(self.nothing_appended());
         };
         let left_out = batches.len() - seen.valid_bytes;

@@ -21,8 +21,12 @@ struct Place {
 }
 
 impl Log {
-    /// See [`StoreLog::try_record_at`](crate::store_api::StoreLog::try_record_at).
-    pub(crate) fn read_one<'b>(
+    /// Returns the verified, committed record at `offset`, normally with one read.
+    ///
+    /// `None` means that the caller must use [`Log::records`], which handles gaps, transactions and errors. `buffer` grows
+    /// to at most 256 KiB. `scratch` holds the decompressed batch.
+    #[doc(hidden)]
+    pub fn try_record_at<'b>(
         &self,
         offset: Offset,
         buffer: &'b mut Vec<u8>,
@@ -46,7 +50,7 @@ impl Log {
     }
 }
 
-/// Works like [`try_record_at`](crate::store_api::StoreLog::try_record_at) without blocking, and passes the record to `take`.
+/// Works like [`try_record_at`](Log::try_record_at) without blocking, and passes the record to `take`.
 pub async fn try_record_async<T>(log: &Log, offset: Offset, take: impl FnOnce(Record<'_>) -> T) -> Option<T> {
     let log = &*log.inner;
     let place = || {

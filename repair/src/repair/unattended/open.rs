@@ -7,14 +7,15 @@ use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
 use kseg_log::internal::files::SegmentClaim;
 use kseg_log::internal::repair::{DamagedRange, RepairDir, Repairer, SegmentEnd};
-use kseg_log::{LogDir, LogDirOptions, Result};
+use kseg_log::internal::store::StoreDir;
+use kseg_log::{LogDirOptions, Result};
 
 use super::segment::SegmentPlan;
 use super::{apply, plan_damaged};
 use crate::repair::files::Files;
 use crate::repair::overlap;
 
-/// Works like [`StoreDir::open_store`](crate::store_api::StoreDir::open_store), but recovery also sets aside the inputs of a
+/// Works like [`StoreDir::open`], but recovery also sets aside the inputs of a
 /// merged segment, and passes damage whose repair does not fit. Call [`KnownDamage::load`](super::KnownDamage::load) for each log.
 ///
 /// A store that repairs itself passes a `repair_backend` with buffered I/O. A replay on a full disk then makes the repairs.
@@ -23,8 +24,8 @@ pub fn open_store(
     options: LogDirOptions,
     accept_loss: bool,
     repair_backend: Option<Arc<dyn Backend>>,
-) -> Result<LogDir> {
-    LogDir::open_for_store(path, options, accept_loss, Some(&Surveyor), repair_backend.as_ref())
+) -> Result<StoreDir> {
+    StoreDir::open_repairing(path, options, accept_loss, &Surveyor, repair_backend.as_ref())
 }
 
 #[derive(Debug)]

@@ -7,8 +7,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use kseg_log::internal::store::StoreLog;
-
 use super::cursor::Cursor;
 use crate::error::Result;
 use crate::handles::partition::Partition;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::StoredRecord;
 use super::cursor::{Cursor, READ_AHEAD_PARTITIONS};
-use kseg_log::internal::store::{StoreDir, StoreLog};
 
 use crate::{Error, Partition, Result, Topic};
 

@@ -14,7 +14,6 @@ use std::path::Path;
 
 use kseg_log::Isolation;
 use kseg_log::internal::own_files::POSITIONS_SNAPSHOT;
-use kseg_log::internal::store::StoreLog;
 
 use super::encoding::{FILE_LIMIT, parse, print};
 use crate::write::queue::Queue;

@@ -7,7 +7,6 @@ use std::task::Poll;
 
 use kseg_format::BATCH_OVERHEAD;
 use kseg_log::Offset;
-use kseg_log::internal::store::StoreLog;
 use kseg_log::runtime::{Clock, SystemClock};
 
 use super::batches::WholeBatch;

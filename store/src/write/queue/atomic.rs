@@ -10,7 +10,7 @@ use std::mem;
 use std::sync::Arc;
 
 use kseg_format::{BATCH_OVERHEAD, Timestamp};
-use kseg_log::internal::store::{SHARED_BYTES_MAX, StoreLog};
+use kseg_log::internal::store::SHARED_BYTES_MAX;
 use kseg_log::runtime::{Clock, SystemClock};
 use kseg_log::{LogConfig, Offset};
 

@@ -7,7 +7,7 @@ use kseg_format::{BATCH_OVERHEAD, Codec, Timestamp};
 use kseg_log::append::WriterOptions;
 use kseg_log::internal::store::{Buffered, StoreLog, options_for_topic};
 use kseg_log::runtime::{Clock, SystemClock};
-use kseg_log::{BatchWriter, Log, LogConfig};
+use kseg_log::{BatchWriter, LogConfig};
 
 use super::Limits;
 use crate::error::{Error, Result};
@@ -30,7 +30,7 @@ pub(super) struct Batch {
 
 impl Batch {
     #[cold]
-    fn new(log: &Arc<Log>, batch_size: usize) -> Batch {
+    fn new(log: &StoreLog, batch_size: usize) -> Batch {
         let made_for = (batch_size, log.config_version());
         let options = WriterOptions { is_tracked: false, ..options_for_topic(&log.config(), batch_size) };
         Batch { writer: BatchWriter::new(Arc::clone(log), options), size_max: options.batch_size, made_for }
@@ -38,7 +38,7 @@ impl Batch {
 
     /// Empties the batch, and returns whether it is as [`new`](Self::new) would make it.
     #[inline]
-    pub(super) fn reuse(&mut self, log: &Log, batch_size: usize) -> bool {
+    pub(super) fn reuse(&mut self, log: &StoreLog, batch_size: usize) -> bool {
         self.writer.clear();
         self.writer.set_splitting(false);
         self.made_for == (batch_size, log.config_version())
@@ -123,7 +123,7 @@ impl Batches {
     #[inline]
     pub(super) fn push(
         &mut self,
-        log: &Arc<Log>,
+        log: &StoreLog,
         limits: &Limits,
         (record, size): (&Record<'_>, usize),
         time: Timestamp,
@@ -173,7 +173,7 @@ impl Batches {
         self.queued.len()
     }
 
-    pub(super) fn empty_batch(&mut self, log: &Arc<Log>, batch_size: usize) -> Batch {
+    pub(super) fn empty_batch(&mut self, log: &StoreLog, batch_size: usize) -> Batch {
         if self.last == Last::Used {
             self.seal();
         }
@@ -198,7 +198,7 @@ impl Batches {
 
     /// Sizes the writes of the next commit by the queued one.
     #[inline]
-    pub(super) fn predict(&mut self, log: &Log, limits: &Limits, is_durable: bool) {
+    pub(super) fn predict(&mut self, log: &StoreLog, limits: &Limits, is_durable: bool) {
         let is_large = is_durable && limits.splits_batches && self.size > limits.batch_bytes;
         self.is_bulk = is_large && options_for_topic(&log.config(), 0).codec == Codec::None;
     }

@@ -9,8 +9,7 @@ use std::mem;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kseg_log::LogDir;
-use kseg_log::internal::store::{SHARED_BYTES_MAX, Until};
+use kseg_log::internal::store::{SHARED_BYTES_MAX, StoreDir, Until};
 use kseg_log::runtime::Scheduler;
 
 use super::atomic::GROUP_BYTES_MAX;
@@ -32,7 +31,7 @@ const CONGESTED_BYTES_MAX: usize = 4 * SHARED_BYTES_MAX;
 
 #[derive(Debug)]
 pub(crate) struct Committer {
-    dir: Arc<LogDir>,
+    dir: Arc<StoreDir>,
     timer: Arc<dyn Scheduler>,
     state: Mutex<State>,
     /// The queues whose next commit is atomic. Held while a transaction is queued, and while those commits are taken.
@@ -80,7 +79,7 @@ impl Phase {
 }
 
 impl Committer {
-    pub(crate) fn new(dir: Arc<LogDir>, timer: Arc<dyn Scheduler>) -> Arc<Self> {
+    pub(crate) fn new(dir: Arc<StoreDir>, timer: Arc<dyn Scheduler>) -> Arc<Self> {
         Arc::new(Committer { dir, timer, state: Mutex::default(), atomic_queues: Mutex::default() })
     }
 

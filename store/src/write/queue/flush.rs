@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use kseg_io_backends::internal::group_size;
 use kseg_log::Isolation;
-use kseg_log::internal::store::{StoreLog, Until};
+use kseg_log::internal::store::Until;
 
 use super::group::{Group, Route};
 use super::{Demand, Goal, Queue, State};

@@ -5,8 +5,8 @@ use std::mem;
 use std::sync::Arc;
 use std::task::Waker;
 
-use kseg_log::internal::store::{Commit, Deletions, Outcome, StoreDir, StoreLog, Until, commit_to_segments};
-use kseg_log::{LogDir, Offset};
+use kseg_log::Offset;
+use kseg_log::internal::store::{Commit, Deletions, Outcome, StoreDir, Until, commit_to_segments};
 use smallvec::SmallVec;
 
 use super::batches::Batch;
@@ -23,7 +23,7 @@ const LOW_SPACE_SEGMENT_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Copy)]
 pub(super) enum Route<'q> {
-    Journal(&'q LogDir),
+    Journal(&'q StoreDir),
     Segment(Until),
 }
 

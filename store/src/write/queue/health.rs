@@ -1,6 +1,5 @@
 //! The state and the last error of a partition.
 
-use kseg_log::internal::store::StoreLog;
 use kseg_log::runtime::{Clock, SystemClock};
 
 use super::{Queue, State};

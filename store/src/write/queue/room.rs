@@ -9,8 +9,6 @@ use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use kseg_log::internal::store::StoreLog;
-
 use super::Queue;
 use super::pause::Attempt;
 use crate::error::{Error, Result};

@@ -4,7 +4,7 @@ use std::mem;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use kseg_log::internal::store::{StoreLog, Until};
+use kseg_log::internal::store::Until;
 
 use super::group::{Group, Route};
 use super::waiters::{register, signal};

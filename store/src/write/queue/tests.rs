@@ -8,7 +8,7 @@ use kseg_format::{BATCH_OVERHEAD, Timestamp};
 use kseg_io_backends::{Call, Fault, Faulty};
 use kseg_log::internal::store::{StoreDir, Until};
 use kseg_log::runtime::{ManualClock, ManualScheduler};
-use kseg_log::{LogDir, LogDirOptions, TopicPartition};
+use kseg_log::{LogDirOptions, TopicPartition};
 
 use super::group::{Group, Route};
 use super::*;
@@ -31,7 +31,7 @@ struct Fixture {
     faulty: Arc<Faulty>,
 
     timer: Arc<ManualScheduler>,
-    dir: Arc<LogDir>,
+    dir: Arc<StoreDir>,
     committer: Arc<Committer>,
     queues: [Arc<Queue>; 3],
 }
@@ -44,13 +44,13 @@ impl Fixture {
         let options = LogDirOptions { scheduler: timer.clone(), ..LogDirOptions::new(faulty.clone()) };
 
         let options = LogDirOptions { journal_bytes: Some(LIMITS.journal_bytes), ..options };
-        let dir = Arc::new(LogDir::open_store("/d".as_ref(), options, false).unwrap());
+        let dir = Arc::new(StoreDir::open("/d".as_ref(), options, false).unwrap());
         dir.limit_tails(LIMITS.tail_bytes, LIMITS.batch_bytes);
         dir.create_topic("t", 3, []).unwrap();
 
         let committer = Committer::new(dir.clone(), timer.clone());
         let queues = [0, 1, 2].map(|index| {
-            let log = dir.get_or_create(&TopicPartition::new("t", index), None).unwrap();
+            let log = dir.get_or_create(&TopicPartition::new("t", index)).unwrap();
             Queue::new(log, timer.clone(), Some(committer.clone()), LIMITS, None, super::Cleanup::default())
         });
         Fixture { faulty, timer, dir, committer, queues }

@@ -5,7 +5,6 @@ use kseg_io_backends::Call;
 
 use super::*;
 use crate::embedded::commit::fixture::Fixture;
-use crate::embedded::store_api::StoreLog;
 
 fn offsets(range: Range<i64>) -> Range<Offset> {
     Offset::new(range.start)..Offset::new(range.end)

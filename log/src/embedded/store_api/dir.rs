@@ -1,0 +1,154 @@
+//! The handle of a store's data directory.
+
+use super::{Abort, Buffered, ClosedLog, Commit, StoreLog};
+use crate::embedded::commit::{Delivery, through_journal};
+use crate::embedded::dir::repairer::Repairer;
+use crate::error::Result;
+use crate::files::config::topics_file::Topic;
+use crate::kafka::dir::{LogDir, LogDirOptions, TopicSurvey};
+use crate::runtime::removals::Owner;
+use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_io_backends::{Backend, IoError};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// A data directory that was opened for a store. It also has the methods of [`LogDir`].
+#[derive(Debug)]
+pub struct StoreDir(LogDir);
+
+impl std::ops::Deref for StoreDir {
+    type Target = LogDir;
+
+    #[inline]
+    fn deref(&self) -> &LogDir {
+        &self.0
+    }
+}
+
+impl StoreDir {
+    /// Opens a store's directory, whose logs are opened on demand and whose commits make records visible.
+    ///
+    /// With `accept_loss`, it truncates at damage, and replays a damaged journal and the records after a gap as a repair does.
+    pub fn open(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<StoreDir> {
+        LogDir::open_for_store(path, options, accept_loss, None, None).map(StoreDir)
+    }
+
+    /// Works like [`open`](Self::open), with the analyses of `repairer`. With a `repair_backend`, which uses buffered I/O, a replay
+    /// on a full disk also makes the repairs.
+    pub fn open_repairing(
+        path: &Path,
+        options: LogDirOptions,
+        accept_loss: bool,
+        repairer: &'static dyn Repairer,
+        repair_backend: Option<&Arc<dyn Backend>>,
+    ) -> Result<StoreDir> {
+        LogDir::open_for_store(path, options, accept_loss, Some(repairer), repair_backend).map(StoreDir)
+    }
+
+    /// Works like [`LogDirOptions::recovery_bytes`] from now on. Call it after the logs are loaded.
+    pub fn start_resume_points(&self, bytes: u64) {
+        self.inner.start_resume_points(bytes);
+    }
+
+    /// Removes the deleted files that a scheduler [holds](crate::runtime::Scheduler::holds_removals). Returns whether any were removed.
+    pub fn remove_deleted_files(&self) -> bool {
+        self.inner.shared.removals.run_all()
+    }
+
+    /// Works like [`remove_deleted_files`](Self::remove_deleted_files) for the folders whose names `select` accepts.
+    pub fn remove_deleted_folders(&self, select: &dyn Fn(&str) -> bool) -> bool {
+        self.inner.shared.removals.run_of(Owner::Dir, select)
+    }
+
+    /// Returns the offsets that repairs and replays have given up.
+    pub fn accepted_losses(&self) -> BTreeMap<TopicPartition, Vec<Range<Offset>>> {
+        self.inner.shared.store.manifest.read(|manifest| manifest.accepted.clone())
+    }
+
+    /// Records that this directory is no longer a copy whose files may be from different moments.
+    pub fn note_identity(&self) -> Result<()> {
+        self.inner.config.lock().change_log.note_identity(&*self.inner.options.backend, self.path())
+    }
+
+    /// Sets the memory limit of all tails, and the size limit of their combined batches. Call it before the first commit.
+    pub fn limit_tails(&self, memory_bytes: usize, batch_bytes: usize) {
+        self.inner.store.journal.tails.set_limits(memory_bytes, batch_bytes);
+    }
+
+    /// Returns the memory that the tails use.
+    pub fn tail_bytes(&self) -> u64 {
+        self.inner.store.journal.tails.used() as u64
+    }
+
+    /// Makes the batches of `commits` durable and visible with one sync, and returns the result of their transaction.
+    ///
+    /// The journal must be enabled, and only one thread at a time may call this.
+    pub fn commit_through_journal<B: Buffered>(&self, commits: &mut [Commit<'_, B>]) -> Result<(), Abort> {
+        through_journal::commit(&self.inner.store.journal, commits, Delivery::Tail)
+    }
+
+    /// Calls `read` while no such commit is visible in only some of its logs. `read` must do no I/O.
+    pub fn between_commits<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.inner.store.journal.between_commits(read)
+    }
+
+    /// Works like [`LogDir::partitions`] and [`LogDir::survey`] for a directory that has just been opened.
+    pub fn contents_at_open(&self) -> Result<(Vec<TopicPartition>, TopicSurvey)> {
+        let partitions = self.inner.known_partitions()?;
+        let survey = self.survey_of(&partitions)?;
+        Ok((partitions, survey))
+    }
+
+    /// Returns the logs that are open.
+    pub fn loaded_logs(&self) -> Vec<StoreLog> {
+        self.inner.open_logs().into_iter().map(|(_, log)| StoreLog(log)).collect()
+    }
+
+    /// Returns a warning if the manifest was lost or damaged when the directory was opened.
+    pub fn manifest_warning(&self) -> Option<String> {
+        self.inner.manifest_warning()
+    }
+
+    /// Returns the partitions that must exist, with their last durable state.
+    pub fn claimed_logs(&self) -> Vec<(TopicPartition, ClosedLog)> {
+        self.inner.claimed_logs()
+    }
+
+    /// Returns the partitions that are not open and whose folders are as the last clean shutdown left them. They need
+    /// no recovery, even after a crash. Directly after a clean shutdown, the folders are not inspected.
+    pub fn find_untouched(&self) -> Result<BTreeMap<TopicPartition, ClosedLog>> {
+        self.inner.find_untouched()
+    }
+
+    /// Creates a topic with a new id, and moves closed logs from the same file system into its place.
+    ///
+    /// `logs` has the folder, the start offset and the cleaner's checkpoint of each partition. The call is not atomic.
+    /// `begin` gets the id before anything is changed, so that the caller can arrange for a rollback. No cleaner may be
+    /// attached.
+    pub fn import_topic<'a>(
+        &self,
+        name: &str,
+        config: impl IntoIterator<Item = (&'a str, &'a str)>,
+        logs: &[(PathBuf, Offset, Option<Offset>)],
+        begin: impl FnOnce(Uuid) -> Result<(), IoError>,
+    ) -> Result<Topic> {
+        self.import(name, config, logs, begin)
+    }
+
+    /// Gives up the calls of a store.
+    pub fn into_inner(self) -> LogDir {
+        self.0
+    }
+
+    /// Works like [`LogDir::get`].
+    pub fn get(&self, partition: &TopicPartition) -> Result<Option<StoreLog>> {
+        Ok(self.0.get(partition)?.map(StoreLog))
+    }
+
+    /// Works like [`LogDir::get_or_create`], with the topic's configuration.
+    pub fn get_or_create(&self, partition: &TopicPartition) -> Result<StoreLog> {
+        self.0.get_or_create(partition, None).map(StoreLog)
+    }
+}
