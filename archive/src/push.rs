@@ -152,6 +152,7 @@ impl Pusher {
     ///
     /// # Errors
     /// Those of [`push`](Self::push), unless the upload is committed.
+    #[doc(hidden)]
     pub fn push_intact(&mut self, mut progress: impl FnMut(Progress)) -> Result<PushReport> {
         Ok(self.upload(&mut progress)?.report)
     }

@@ -77,6 +77,7 @@ impl Archive {
     ///
     /// # Errors
     /// Fails if the latest upload has lost its manifests, or if no state has the `topic`. Write access is not checked.
+    #[doc(hidden)]
     pub fn check_removal(&self, topic: Option<&str>) -> Result<()> {
         match topic {
             Some(name_or_id) => self.expire_topic(Mode::Check, name_or_id),

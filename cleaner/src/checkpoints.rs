@@ -17,7 +17,7 @@ use kseg_format::checkpoint::CheckpointError;
 use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_io_backends::{Backend, DirAnchor, Namespace, Stat};
 use kseg_log::TopicPartition;
-use kseg_log::directory::OffsetCheckpoint;
+use kseg_log::internal::files::OffsetCheckpoint;
 use kseg_log::internal::store::{standalone_partition, with_cleaner_checkpoint};
 
 use crate::error::{Error, Result};

@@ -50,7 +50,6 @@ mod offset_map;
 mod options;
 mod reader;
 mod round;
-mod select;
 mod space;
 mod states;
 mod stats;
@@ -88,7 +87,6 @@ pub mod internal {
     #[cfg(loom)]
     pub use crate::manager::loom_hooks::ModelThreads;
     pub use crate::offset_map::{MapFull, OffsetMap, SLOT_BYTES};
-    pub use crate::select::{Selection, select};
     pub use crate::space::Space;
 }
 

@@ -31,7 +31,6 @@ use crate::dirty::{Rules, Sections};
 use crate::error::{Error, Result};
 use crate::monotonic_clock::MonotonicClock;
 use crate::options::CleanerOptions;
-use crate::select::Selection;
 use crate::states::{PartitionState, States};
 use crate::stats::RoundStats;
 use crate::status::{Next, Status, Uncleanable};
@@ -128,7 +127,6 @@ struct Shared {
     checkpoints: Checkpoints,
     rounds: BTreeMap<TopicPartition, (Offset, RoundStats)>,
     totals: Totals,
-    last_selection: Option<Selection>,
     last_failure: Option<(TopicPartition, Uncleanable)>,
     /// The monotonic time of the last selection.
     last_run_ms: i64,
@@ -206,7 +204,6 @@ impl Manager {
                 checkpoints: Checkpoints::new(backend),
                 rounds: BTreeMap::new(),
                 totals: Totals::default(),
-                last_selection: None,
                 last_failure: None,
                 last_run_ms: now_ms,
             }),
@@ -249,6 +246,7 @@ impl Manager {
     /// Preserves the checkpoint entry of an unregistered partition, such as one whose log failed to open.
     ///
     /// The next write of the checkpoint file drops the entries of other unregistered partitions that have no folder.
+    #[doc(hidden)]
     pub fn keep_checkpoint(&self, dir: &Path, partition: &TopicPartition) {
         self.shared.lock().absent.insert((dir.to_path_buf(), partition.clone()));
     }
@@ -282,6 +280,7 @@ impl Manager {
     }
 
     /// Stops cleaning the logs of a failed data directory. Its checkpoint file is not changed.
+    #[doc(hidden)]
     pub fn directory_failed(&self, dir: &Path) {
         let mut shared = self.shared.lock();
         shared.checkpoints.forget(dir);
@@ -323,11 +322,6 @@ impl Manager {
     /// [`totals`](Self::totals) has the number of failures.
     pub fn last_failure(&self) -> Option<(TopicPartition, Uncleanable)> {
         self.shared.lock().last_failure.clone()
-    }
-
-    /// Returns the result of the most recent search for a log to clean, or `None` before the first search.
-    pub fn last_selection(&self) -> Option<Selection> {
-        self.shared.lock().last_selection
     }
 
     /// Returns the milliseconds since the last search for a log to clean, or since creation if there has been

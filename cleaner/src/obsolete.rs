@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use kseg_format::Offset;
 use kseg_log::Log;
-use kseg_log::cleanup::{Rewrite, SealedSegment};
+use kseg_log::cleanup::SealedSegment;
+use kseg_log::internal::cleanup::Rewrite;
 
 use crate::error::Result;
 use crate::gapless::Gapless;

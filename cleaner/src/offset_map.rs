@@ -110,18 +110,18 @@ impl OffsetMap {
     }
 
     /// Returns the fraction of the capacity in use, from 0 to 1.
-    pub fn utilization(&self) -> f64 {
+    pub(crate) fn utilization(&self) -> f64 {
         if self.slots_max == 0 { 0.0 } else { self.len as f64 / self.slots_max as f64 }
     }
 
     /// Returns the last log offset that the map covers, as most recently set by [`put`](Self::put) or
     /// [`set_latest_offset`](Self::set_latest_offset).
-    pub fn latest_offset(&self) -> Option<Offset> {
+    pub(crate) fn latest_offset(&self) -> Option<Offset> {
         self.latest
     }
 
     /// Sets the last log offset that the map covers. It may be lower than the previous value.
-    pub fn set_latest_offset(&mut self, offset: Offset) {
+    pub(crate) fn set_latest_offset(&mut self, offset: Offset) {
         self.latest = Some(offset);
     }
 

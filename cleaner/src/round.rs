@@ -12,7 +12,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use kseg_format::filter::BatchFilter;
 use kseg_format::{Offset, Timestamp};
 use kseg_io_backends::internal::as_background;
-use kseg_log::cleanup::{Rewrite, SealedSegment};
+use kseg_log::cleanup::SealedSegment;
+use kseg_log::internal::cleanup::Rewrite;
 use kseg_log::internal::store::{SEGMENTS_PER_FREE_SPACE, is_permission_denied};
 use kseg_log::{Isolation, Log};
 
@@ -251,6 +252,7 @@ impl Cleaner {
     ///
     /// # Errors
     /// The errors of `clean`, except write errors.
+    #[doc(hidden)]
     pub fn plan(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace) -> Result<Round> {
         self.run_round(log, dirty, pace, None)
     }

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use kseg_format::transaction_index::AbortedTransaction;
 use kseg_format::{Batches, DecodeError, Expected, Found, Offset, Place};
 use kseg_io_backends::internal::{as_background, set_urgency, urgency};
-use kseg_log::cleanup::{Finished, Replacement, Rewrite, SealedSegment};
+use kseg_log::cleanup::{Finished, Replacement, SealedSegment};
+use kseg_log::internal::cleanup::Rewrite;
 
 use crate::error::{Error, Result};
 use crate::space::free_space;

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use kseg_io_backends::StdBackend;
 use kseg_log::LogConfig;
-use kseg_log::config::{ClusterMetadata, ConfigResolver, ConfigSources};
+use kseg_log::config::{ConfigResolver, ConfigSources};
+use kseg_log::internal::cluster::ClusterMetadata;
 
 use crate::error::{Error, Result};
 use crate::node::{contains, is_same};

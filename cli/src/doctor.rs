@@ -26,7 +26,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use kseg_format::metadata_files::MetaProperties;
 use kseg_io_backends::internal::units::parse_size;
-use kseg_log::config::{ConfigSources, NodeAssignment};
+use kseg_log::config::ConfigSources;
+use kseg_log::internal::cluster::NodeAssignment;
 
 use crate::config::{ConfigOption, KnownSources, SourceArgs};
 use crate::error::{Error, Result};

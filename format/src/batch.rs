@@ -65,6 +65,7 @@ impl<'a> Batch<'a> {
 
     /// Works like [`parse`](Self::parse) for a loop over small batches. Returns `None` instead of an error or a legacy batch.
     #[inline(always)]
+    #[doc(hidden)]
     pub fn parse_v2(bytes: &'a [u8]) -> Option<Batch<'a>> {
         Batch::whole_v2(bytes, i32::MAX)
     }
@@ -130,6 +131,7 @@ impl<'a> Batch<'a> {
     /// Fails if the payload of a compressed legacy message, or its first inner message, is invalid.
     ///
     /// Source: Kafka `AbstractLegacyRecordBatch.baseOffset`.
+    #[doc(hidden)]
     pub fn base_offset_deep(&self, scratch: &mut Vec<u8>, limit: usize) -> Result<Offset, DecodeError> {
         match self.header.base_offset() {
             Some(offset) => Ok(offset),
@@ -185,6 +187,7 @@ impl<'a> Batch<'a> {
     /// # Errors
     /// See [`stream_records`](Batch::stream_records).
     #[inline]
+    #[doc(hidden)]
     pub fn scan_records<'s>(
         &self,
         scratch: &'s mut Vec<u8>,
@@ -201,6 +204,7 @@ impl<'a> Batch<'a> {
     ///
     /// # Errors
     /// See [`stream_records`](Batch::stream_records).
+    #[doc(hidden)]
     pub fn inner_checksums(
         &self,
         limit: usize,
@@ -254,6 +258,7 @@ impl<'a> CheckedBatch<'a> {
     ///
     /// # Errors
     /// See [`Batch::base_offset_deep`].
+    #[doc(hidden)]
     pub fn base_offset_deep(&self, scratch: &mut Vec<u8>, limit: usize) -> Result<Offset, DecodeError> {
         self.batch.base_offset_deep(scratch, limit)
     }
@@ -291,6 +296,7 @@ impl<'a> CheckedBatch<'a> {
     /// # Errors
     /// See [`Batch::scan_records`].
     #[inline]
+    #[doc(hidden)]
     pub fn scan_records<'s>(
         &self,
         scratch: &'s mut Vec<u8>,

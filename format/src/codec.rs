@@ -129,6 +129,7 @@ impl Codec {
     /// # Errors
     /// [`EncodeError::Level`] if the level is out of range, or [`EncodeError::NoLevels`] if the codec has no
     /// levels.
+    #[doc(hidden)]
     pub fn check_level(self, level: i32) -> Result<(), EncodeError> {
         let Some(levels) = self.levels() else { return Err(EncodeError::NoLevels { codec: self, level }) };
         if levels.contains(&level) && !(self == Codec::Gzip && level == 0) {

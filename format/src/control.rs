@@ -207,6 +207,7 @@ impl EndTransactionMarker {
     }
 
     /// Encodes the marker as a record value.
+    #[doc(hidden)]
     pub fn encode_value(&self) -> [u8; 6] {
         let [a, b, c, d] = self.coordinator_epoch.to_be_bytes();
         [0, 0, a, b, c, d]
@@ -267,6 +268,7 @@ impl RecordBatchBuilder {
     /// # Errors
     /// [`EncodeError::Contradiction`] if this is not a control batch, the type is unknown, or a leader change
     /// has no leader epoch. Also returns any error from [`append_at`](RecordBatchBuilder::append_at).
+    #[doc(hidden)]
     pub fn append_control(
         &mut self,
         timestamp: Option<Timestamp>,

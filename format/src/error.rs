@@ -218,6 +218,7 @@ debug_as_message!(DecodeError);
 
 impl DecodeError {
     /// Returns whether decoding stopped at a size or memory limit. Such an error is no evidence of damage.
+    #[doc(hidden)]
     pub fn is_limit(&self) -> bool {
         matches!(
             self,

@@ -202,6 +202,7 @@ debug_as_message!(InternalRecordError);
 
 impl InternalRecordError {
     /// Returns the unknown value if a newer Kafka probably wrote the record.
+    #[doc(hidden)]
     pub fn newer(&self) -> Option<NewerFormat> {
         match *self {
             Self::UnknownFrame { version: version @ 2.. } => Some(NewerFormat::new("frame version", version)),

@@ -49,17 +49,20 @@ debug_as_message!(NewerFormat);
 
 impl NewerFormat {
     /// Describes an unknown value that a valid checksum covers.
+    #[doc(hidden)]
     pub fn new(field: &'static str, value: impl Into<i64>) -> NewerFormat {
         NewerFormat { field, value: value.into(), is_ambiguous: false }
     }
 
     /// Returns `self` unless it [is ambiguous](Self::is_ambiguous).
+    #[doc(hidden)]
     pub fn unambiguous(self) -> Option<NewerFormat> {
         (!self.is_ambiguous).then_some(self)
     }
 
     /// Returns the unknown codec or attribute bit of a batch whose checksum is valid.
     #[inline]
+    #[doc(hidden)]
     pub fn of_header(header: &BatchHeader) -> Option<NewerFormat> {
         let attributes = header.attributes();
         if header.codec().is_err() {
@@ -79,6 +82,7 @@ impl NewerFormat {
     /// # Errors
     /// Returns the error of `read`.
     #[cold]
+    #[doc(hidden)]
     pub fn of_magic<E>(
         prefix: &[u8],
         remaining: u64,
@@ -106,6 +110,7 @@ impl NewerFormat {
 
     /// Returns the unknown version of a producer snapshot, transaction index, checkpoint, `partition.metadata` or
     /// `meta.properties`. The end of `path` selects the format.
+    #[doc(hidden)]
     pub fn of_file(path: impl AsRef<Path>, bytes: &[u8]) -> Option<NewerFormat> {
         match path.as_ref().file_name()?.to_str()? {
             LEADER_EPOCHS => checkpoint(bytes, |bytes| parse_epochs(bytes).is_ok()),
@@ -127,6 +132,7 @@ impl Batch<'_> {
     /// # Errors
     /// [`DecodeError::Newer`] with the unknown value.
     #[inline]
+    #[doc(hidden)]
     pub fn check_known(&self) -> Result<(), DecodeError> {
         let newer = match NewerFormat::of_header(self) {
             None if self.is_control() => control_type(self),

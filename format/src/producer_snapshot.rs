@@ -38,6 +38,7 @@ pub struct SnapshotEntry {
 
 impl SnapshotEntry {
     /// Returns the byte position of entry number `index` in a snapshot file.
+    #[doc(hidden)]
     pub const fn position(index: usize) -> usize {
         HEADER_LEN + index * ENTRY_LEN
     }

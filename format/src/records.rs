@@ -37,6 +37,7 @@ impl<'s> Records<'s> {
     ///
     /// Stops early at an invalid length, which the next call of `next` reports, and does nothing for a legacy batch.
     #[inline]
+    #[doc(hidden)]
     pub fn pass(&mut self, count: usize) {
         let Inner::V2(records) = &mut self.inner else { return };
         for _ in 0..count.min(records.left as usize) {

@@ -126,6 +126,7 @@ impl AbortedTransaction {
     /// [`AbortedError::BelowBase`], or any error from [`decode`](AbortedTransaction::decode).
     ///
     /// Source: Kafka `TransactionIndex.sanityCheck`.
+    #[doc(hidden)]
     pub fn check_all(bytes: &[u8], base: Offset) -> Result<(), AbortedError> {
         for (n, entry) in AbortedTransaction::decode_all(bytes).enumerate() {
             let found = entry?.last_offset;
@@ -144,6 +145,7 @@ impl AbortedTransaction {
     ///
     /// This is [`last_stable_offset`](Self::last_stable_offset), but never past the marker. A Kafka follower that appends several
     /// transactions at once can store the start of a later one instead, and so did kseg 0.1.3.
+    #[doc(hidden)]
     pub fn decided_before(&self) -> Offset {
         self.last_stable_offset.min(Offset::new(self.last_offset.get().saturating_add(1)))
     }

@@ -220,7 +220,6 @@ fn join(source: &dyn Source, settings: &Settings, may_write: bool) -> Result<Mem
 }
 
 /// A function that opens a source on the forwarder's thread. Not part of the stable API.
-#[doc(hidden)]
 pub trait Open: FnOnce() -> Result<Box<dyn Source>, String> + Send + 'static {}
 
 impl<F: FnOnce() -> Result<Box<dyn Source>, String> + Send + 'static> Open for F {}

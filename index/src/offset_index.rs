@@ -122,6 +122,7 @@ impl<R: Region> OffsetIndex<R> {
     }
 
     /// Returns the total size of the entries in bytes, which is the file length after trimming.
+    #[doc(hidden)]
     pub fn valid_len(&self) -> usize {
         self.entries() * ENTRY_LEN
     }
@@ -202,6 +203,7 @@ impl<R: Region> OffsetIndex<R> {
     ///
     /// The batch containing `target` starts between the two positions, inclusive.
     #[inline]
+    #[doc(hidden)]
     pub fn lookup_between(&self, target: Offset) -> (OffsetPosition, Option<OffsetPosition>) {
         let (entry, next) = match self.lower_bound(target) {
             Some(slot) => (self.at(slot), slot + 1),
@@ -213,6 +215,7 @@ impl<R: Region> OffsetIndex<R> {
     /// Returns the last entry below `target`, or (base offset, 0), and the two entries after it. The batch
     /// containing `target` lies between the first and third positions.
     #[inline]
+    #[doc(hidden)]
     pub fn entries_around(
         &self,
         target: Offset,
@@ -278,6 +281,7 @@ impl<R: Region> OffsetIndex<R> {
     /// Zeroes the region after the last entry, skipping words that are already zero.
     ///
     /// Use this on a file written by another program. It reads the entire unused part of the region.
+    #[doc(hidden)]
     pub fn zero_behind(&self) {
         self.table.zero_behind();
     }
@@ -315,6 +319,7 @@ impl<R: Region> OffsetIndex<R> {
     ///
     /// # Errors
     /// The same as `check_against`.
+    #[doc(hidden)]
     pub fn check_from(&self, first: usize, log_size: u64) -> Result<(), IndexError> {
         let entries = self.entries();
         if let Some(last) = entries.checked_sub(1).filter(|&last| last > 0) {

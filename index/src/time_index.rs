@@ -121,6 +121,7 @@ impl<R: Region> TimeIndex<R> {
     }
 
     /// Returns the total size of the entries in bytes, which is the file length after trimming.
+    #[doc(hidden)]
     pub fn valid_len(&self) -> usize {
         self.entries() * ENTRY_LEN
     }
@@ -209,6 +210,7 @@ impl<R: Region> TimeIndex<R> {
     }
 
     /// Returns the result of [`lookup`](Self::lookup) and the next entry, if any.
+    #[doc(hidden)]
     pub fn lookup_between(&self, target: Timestamp) -> (TimestampOffset, Option<TimestampOffset>) {
         let slot = search::lower_bound(self.entries(), WARM, target.get(), |slot| self.raw_timestamp(slot));
         match slot {
@@ -264,6 +266,7 @@ impl<R: Region> TimeIndex<R> {
     /// Zeroes the region after the last entry, skipping words that are already zero.
     ///
     /// Use this on a file written by another program. It reads the entire unused part of the region.
+    #[doc(hidden)]
     pub fn zero_behind(&self) {
         self.table.zero_behind();
     }
@@ -303,6 +306,7 @@ impl<R: Region> TimeIndex<R> {
     ///
     /// # Errors
     /// The same as `check_against`.
+    #[doc(hidden)]
     pub fn check_from(&self, first: usize, end: Offset) -> Result<(), IndexError> {
         let entries = self.entries();
         if let Some(last) = entries.checked_sub(1).filter(|&last| last > 0) {

@@ -75,12 +75,14 @@ pub struct Location {
 impl Location {
     /// Returns the place of `len` bytes that start `skip` bytes into this one, as far as they are within it.
     #[must_use]
+    #[doc(hidden)]
     pub fn slice(self, skip: usize, len: usize) -> Location {
         let skip = skip.min(self.size());
         Location { position: self.position + skip as u64, len: len.min(self.size() - skip) as u32, ..self }
     }
 
     /// Returns the name of the file.
+    #[doc(hidden)]
     pub fn file_name(self) -> &'static str {
         FILE_NAMES[usize::from(self.file)]
     }
@@ -242,11 +244,13 @@ impl Follower {
     }
 
     /// Returns a number that increases whenever [`poll`](Self::poll) finds that entries were freed.
+    #[doc(hidden)]
     pub fn discards(&self) -> u64 {
         self.discards
     }
 
     /// Returns whether the journal still had `location` at the last [`poll`](Self::poll).
+    #[doc(hidden)]
     pub fn holds(&self, location: Location) -> bool {
         self.files[usize::from(location.file)].is_some_and(|progress| progress.since == location.since)
     }

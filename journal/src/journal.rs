@@ -420,12 +420,14 @@ impl Journal {
     }
 
     /// Returns the bytes that the active file can still take. Commits fail beyond them while the other file waits for a checkpoint.
+    #[doc(hidden)]
     pub fn room(&self) -> u64 {
         let state = self.state.lock();
         self.file_size_max.saturating_sub(state.active.end - state.active.retained)
     }
 
     /// Returns the number and total duration of the syncs that committed entries. Never waits for I/O.
+    #[doc(hidden)]
     pub fn syncs(&self) -> (u64, Duration) {
         self.state.lock().syncs
     }

@@ -48,6 +48,7 @@ impl Mark {
     }
 
     /// Returns the number of bytes that were committed since `earlier`, or `None` if the journal has changed files.
+    #[doc(hidden)]
     pub fn bytes_since(self, earlier: Mark) -> Option<u64> {
         (self.header == earlier.header).then(|| self.frame.saturating_sub(earlier.frame))
     }
@@ -56,6 +57,7 @@ impl Mark {
     ///
     /// # Errors
     /// Fails if the file cannot be read.
+    #[doc(hidden)]
     pub fn covers(self, backend: &dyn Backend, path: &Path, position: u64) -> Result<bool, IoError> {
         let Opened::Valid(reader) = Opened::at(backend, path)? else { return Ok(false) };
         Ok(reader.header == self.header && position <= self.frame)

@@ -3,36 +3,39 @@
 //! `cargo run -p kseg-log --example tail` prints the records of a concurrent writer.
 
 use std::error::Error;
-use std::sync::Arc;
 use std::thread;
 
-use kseg_log::append::WriterOptions;
-use kseg_log::{BatchWriter, Isolation, Log, Offset, OpenOptions};
+use kseg_log::{Isolation, Log, Offset, OpenOptions};
+
+fn write(log: &Log, count: i64) -> kseg_log::Result<()> {
+    for n in 0..count {
+        log.append_record(None, Some(format!("line {n}").as_bytes()))?;
+        if n % 7 == 6 {
+            log.sync()?; // makes the records durable, and so commits them
+        }
+    }
+    log.close() // also commits the last ones
+}
 
 fn run(count: i64) -> Result<Vec<(Offset, String)>, Box<dyn Error>> {
     let backend = kseg_io_backends::open("memory")?;
-    let log = Arc::new(Log::open_unreplicated("/data/lines", OpenOptions::new(backend))?);
-    let mut reader = log.records(Offset::ZERO, Isolation::HighWatermark)?;
-    let writer = thread::spawn(move || {
-        let mut writer = BatchWriter::new(log, WriterOptions::default());
-        for n in 0..count {
-            writer.append(None, None, Some(format!("line {n}").as_bytes()), &[])?;
-            if n % 7 == 6 || n + 1 == count {
-                writer.sync()?; // makes the records durable, and so commits them
-            }
-        }
-        Ok::<_, kseg_log::Error>(())
-    });
+    let log = Log::open_unreplicated("/data/lines", OpenOptions::new(backend))?;
+    let mut reader = log.records(Offset::ZERO, Isolation::Committed)?;
+    let writer = thread::spawn(move || write(&log, count));
+
     let mut seen = Vec::new();
-    while reader.next_offset().get() < count {
-        reader.readable().wait()?; // or `.await`
+    loop {
+        // In async code, await `readable()` instead.
+        match reader.readable().wait() {
+            Err(kseg_log::Error::Closed { .. }) => break, // all committed records have been read
+            waited => waited?,
+        }
         while let Some(record) = reader.next_ref()? {
-            seen.push((
-                record.offset(),
-                String::from_utf8_lossy(record.value().unwrap_or_default()).into_owned(),
-            ));
+            let line = String::from_utf8_lossy(record.value().unwrap_or_default());
+            seen.push((record.offset(), line.into_owned()));
         }
     }
+
     writer.join().map_err(|_| "the writer panicked")??;
     Ok(seen)
 }

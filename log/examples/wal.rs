@@ -9,13 +9,12 @@ use std::sync::Arc;
 use futures::executor::block_on;
 use futures::future::try_join_all;
 use kseg_io_backends::Backend;
-use kseg_log::append::WriterOptions;
-use kseg_log::{BatchWriter, Isolation, Log, Offset, OpenOptions};
+use kseg_log::{Isolation, Log, Offset, OpenOptions};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 struct Wal {
-    log: Arc<Log>,
+    log: Log,
 }
 
 impl Wal {
@@ -26,7 +25,7 @@ impl Wal {
 
         let log = Log::open_unreplicated(folder.join("wal-0"), options)?;
         eprint!("{}", log.load_report());
-        Ok(Wal { log: Arc::new(log) })
+        Ok(Wal { log })
     }
 
     /// Calls `apply` with each entry that has not been released.
@@ -40,12 +39,9 @@ impl Wal {
 
     /// Appends an entry, and returns its offset once it is durable.
     async fn append(&self, entry: &[u8]) -> Result<Offset> {
-        let mut writer = BatchWriter::new(self.log.clone(), WriterOptions::default());
-        writer.append(None, None, Some(entry), &[])?;
-
-        let (info, durable) = writer.flush_durable()?.expect("the writer has a record");
-        durable.await?;
-        Ok(info.last_offset.expect("the batch has a record"))
+        let offset = self.log.append_record(None, Some(entry))?;
+        self.log.sync_async().await?;
+        Ok(offset)
     }
 
     /// Deletes the entries before `offset`, whose effects the application has saved elsewhere.

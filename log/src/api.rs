@@ -58,8 +58,8 @@ pub mod config {
 
     pub use crate::error::ConfigError;
     pub use crate::kafka::config::{
-        AssignedReplica, BrokerConfig, CleanupPolicy, ClusterMetadata, CompressionType, ConfigOrigin,
-        ConfigResolver, ConfigSources, NodeAssignment, ResolvedConfig, ThrottledReplicas,
+        BrokerConfig, CleanupPolicy, CompressionType, ConfigOrigin, ConfigResolver, ConfigSources,
+        ResolvedConfig, ThrottledReplicas,
     };
 }
 
@@ -74,7 +74,6 @@ pub mod directory {
 
     pub use crate::error::{DirNameError, TopicNameError, TopicProblem};
     pub use crate::files::config::topics_file::Topic;
-    pub use crate::files::offset_checkpoint::OffsetCheckpoint;
     pub use crate::kafka::dir::{
         DirContents, LoadOptions, LoadProgress, LoadSummary, ShutdownReport, TopicSurvey,
     };
@@ -99,7 +98,6 @@ pub mod cleanup {
     pub use crate::kafka::partition::retention::policy::{
         KeepReason, RetentionLimit, RetentionPlan, SegmentFacts, plan_retention,
     };
-    pub use crate::kafka::partition::rewrite::Rewrite;
     pub use crate::kafka::partition::segment_swap::{LastRecord, SealedSegment};
 }
 
@@ -128,20 +126,15 @@ pub mod diagnostics {
 pub mod broker {
     //! Leader epochs, producer state and transactions, for implementing a Kafka broker.
     //!
-    //! A [`Log`](crate::Log) maintains its own [`LeaderEpochCache`] and [`ProducerState`]. Use these two directly only to build
-    //! another kind of log.
+    //! A [`Log`](crate::Log) keeps the state of both. These types appear in its calls and errors.
 
     pub use kseg_format::checkpoint::EpochEntry;
     pub use kseg_format::producer_snapshot::{SnapshotBatch, SnapshotEntry, SnapshotError};
 
     pub use crate::error::ProducerStateError;
-    pub use crate::kafka::leader_epoch::{
-        EpochChange, EpochEnd, FileWrite, LeaderEpochCache, LeaderEpochError,
-    };
+    pub use crate::kafka::leader_epoch::EpochEnd;
     pub use crate::kafka::partition::observer::Observer;
     pub use crate::kafka::producer::{
-        BatchEffect, CompletedTransaction, EndMarker, ProducerBatch, ProducerState, ProducerUpdate,
-        SegmentPosition, SnapshotStore, TransactionRequest, TransactionStart, TransactionVersion,
-        VerificationGuard,
+        ProducerBatch, TransactionRequest, TransactionVersion, VerificationGuard,
     };
 }

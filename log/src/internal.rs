@@ -76,7 +76,7 @@ pub mod files {
     pub use crate::files::manifest::{
         Change, Manifest, ManifestWriter, PartitionClaim, SegmentClaim, Stored, TopicClaim,
     };
-    pub use crate::files::offset_checkpoint::CHECKPOINTS;
+    pub use crate::files::offset_checkpoint::{CHECKPOINTS, OffsetCheckpoint};
     pub use crate::files::partition_metadata::read_topic_id;
     pub use crate::files::start_file::StartFile;
     pub use crate::files::state::Checkpoint;
@@ -109,6 +109,16 @@ pub mod repair {
     pub use crate::kafka::partition::open::finish_folder;
     pub use crate::kafka::partition::producer_replay::ProducerReplay;
     pub use crate::kafka::partition::producer_tracking::marker_of;
-    pub use crate::kafka::producer::ProducerEntry;
+    pub use crate::kafka::producer::{EndMarker, ProducerEntry};
     pub use crate::sync::for_each;
+}
+
+/// The metadata log of a Kafka cluster.
+pub mod cluster {
+    pub use crate::kafka::config::{AssignedReplica, ClusterMetadata, NodeAssignment};
+}
+
+/// The replacement of segments, for `kseg-cleaner`.
+pub mod cleanup {
+    pub use crate::kafka::partition::rewrite::Rewrite;
 }

@@ -301,6 +301,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if the index cannot be opened.
+    #[doc(hidden)]
     pub fn offset_entries(&self) -> Result<Vec<OffsetPosition>> {
         self.with_offset_index(|index| {
             index.check_against(MAX_SEGMENT_SIZE)?;
@@ -312,6 +313,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if the index cannot be opened.
+    #[doc(hidden)]
     pub fn time_entries(&self) -> Result<Vec<TimestampOffset>> {
         self.with_time_index(|index| {
             index.check_against(self.offset_limit())?;

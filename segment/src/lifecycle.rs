@@ -66,6 +66,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if an index cannot be opened or synced.
+    #[doc(hidden)]
     pub fn flush_indexes(&self) -> Result<()> {
         let _pin = self.indexes.pin();
         self.open_indexes()?;
@@ -154,6 +155,7 @@ impl Segment {
     }
 
     /// Returns whether the segment currently has its `.log` file open.
+    #[doc(hidden)]
     pub fn is_open(&self) -> bool {
         self.log.is_open()
     }
@@ -165,6 +167,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if the sync fails.
+    #[doc(hidden)]
     pub fn is_idle(&self) -> Result<bool> {
         if self.log.is_used() {
             self.log.forget_use();
@@ -187,6 +190,7 @@ impl Segment {
     /// nothing if the segment is active or has been used since. The files are reopened on demand, and
     /// existing [`FileRegion`](crate::FileRegion)s stay readable. Kafka has no equivalent: it keeps its files
     /// open.
+    #[doc(hidden)]
     pub fn rest(&self) -> bool {
         if self.log.is_used() {
             return false;
@@ -294,6 +298,7 @@ impl Segment {
     }
 
     /// Closes all files without a sync, as if the process had been killed. Only the backend's buffered bytes are still written.
+    #[doc(hidden)]
     pub fn abandon(&self) {
         let mut indexes = self.indexes_mut();
         indexes.release();
@@ -313,6 +318,7 @@ impl Segment {
     /// [`Error::Io`] if a rename fails. Earlier renames are not undone.
     ///
     /// Source: Kafka `LogSegment.changeFileSuffixes`.
+    #[doc(hidden)]
     pub fn rename(&self, suffix: Suffix) -> Result<()> {
         let dir = self.dir();
         let to = |kind| dir.join(file_name(self.base, kind, suffix));

@@ -59,6 +59,7 @@ impl Segment {
     /// [`Error::Corrupt`] or [`Error::Io`] if a scanned batch header cannot be read.
     ///
     /// Source: Kafka `LogSegment.translateOffset`.
+    #[doc(hidden)]
     pub fn translate(&self, offset: Offset) -> Result<Option<BatchPlace>> {
         self.translate_in(&*self.log.open()?, offset, None)
     }
@@ -402,6 +403,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if the offset index cannot be opened.
+    #[doc(hidden)]
     pub fn upper_bound_offset(&self, position: u32, size: u64) -> Result<Option<Offset>> {
         let end = u64::from(position).saturating_add(size);
         let find = || self.with_offset_index(|index| Ok(index.upper_bound(position, size)));

@@ -125,6 +125,7 @@ impl Segment {
     ///
     /// Returns `None` if it would have to, because a file is closed or the index is not in memory, and if the batch is too
     /// large or not yet in the file. The caller must then use [`read`](Self::read).
+    #[doc(hidden)]
     pub fn start_read(&self, offset: Offset, size: usize) -> Option<BatchRead> {
         self.indexes.touch();
         let entries =

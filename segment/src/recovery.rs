@@ -91,6 +91,7 @@ impl Segment {
     /// [`Error::Io`] if a file cannot be read or written. With [`Overflow::Refuse`],
     /// [`Error::OffsetOverflow`] if a valid batch is too far above the base offset, in which case the segment
     /// may need to be split.
+    #[doc(hidden)]
     pub fn check(&self, overflow: Overflow, each: &mut dyn FnMut(u64, CheckedBatch<'_>)) -> Result<Checked> {
         self.check_from(None, None, overflow, each)
     }
@@ -102,6 +103,7 @@ impl Segment {
     ///
     /// # Errors
     /// See [`check`](Self::check).
+    #[doc(hidden)]
     pub fn check_unsynced(
         &self,
         unsynced: Offset,
@@ -116,6 +118,7 @@ impl Segment {
     ///
     /// # Errors
     /// See [`check`](Self::check).
+    #[doc(hidden)]
     pub fn check_after(
         &self,
         point: &ResumePoint,

@@ -61,6 +61,7 @@ impl Replacement {
 
     /// Sets [`Finished::ticket`].
     #[must_use]
+    #[doc(hidden)]
     pub fn with_ticket(self, ticket: u64) -> Replacement {
         Replacement { ticket: Some(ticket), ..self }
     }
@@ -87,6 +88,7 @@ impl Replacement {
     ///
     /// # Errors
     /// [`Error::Corrupt`] if a batch is malformed, or [`Error::Io`] if an index cannot be opened.
+    #[doc(hidden)]
     pub fn room_for(&self, batches: &[u8]) -> Result<usize> {
         let segment = &self.segment;
         let tail = segment.append_snapshot()?;
@@ -153,6 +155,7 @@ impl Replacement {
     ///
     /// # Errors
     /// See [`Segment::append_all_aborted`].
+    #[doc(hidden)]
     pub fn append_all_aborted(&mut self, transactions: &[AbortedTransaction]) -> Result<()> {
         self.segment.append_all_aborted(transactions)?;
         self.aborted += transactions.len() as u64;

@@ -120,6 +120,7 @@ impl Segment {
     ///
     /// Source: Kafka `LogSegment.timeWaitedForRoll`.
     #[inline]
+    #[doc(hidden)]
     pub fn time_waited(&self, now_ms: i64, newest: Option<Timestamp>) -> Result<i64> {
         let first = match self.first_timestamp.known() {
             Some(Some(first)) => Some(first),

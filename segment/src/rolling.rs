@@ -160,6 +160,7 @@ impl RollingLog {
     ///
     /// # Errors
     /// Fails if the checkpoint cannot be read.
+    #[doc(hidden)]
     pub fn checkpointed_end(backend: &dyn Backend, dir: &Path) -> Result<Option<Offset>> {
         Ok(checkpoint::read(backend.names(), dir)?.map(|claim| claim.end))
     }
@@ -168,6 +169,7 @@ impl RollingLog {
     ///
     /// # Errors
     /// Fails if the checkpoint cannot be read.
+    #[doc(hidden)]
     pub fn checkpointed_segments(backend: &dyn Backend, dir: &Path) -> Result<Option<[Offset; 2]>> {
         let claim = checkpoint::read(backend.names(), dir)?;
         Ok(claim.and_then(|claim| Some([claim.sealed?.start, claim.base])))
@@ -177,6 +179,7 @@ impl RollingLog {
     ///
     /// # Errors
     /// [`Error::Lost`] for such a loss, or [`Error::Io`] if a file cannot be read.
+    #[doc(hidden)]
     pub fn check(backend: &dyn Backend, dir: &Path) -> Result<()> {
         let listing = Listing::read(backend.names(), dir)?;
         let claim = checkpoint::read(backend.names(), dir)?;

@@ -270,6 +270,7 @@ impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
     ///
     /// # Errors
     /// [`Error::Io`] if a read fails.
+    #[doc(hidden)]
     pub fn next_readable(&mut self, passed: &mut dyn FnMut(u64, Error)) -> Result<Option<(u64, Batch<'_>)>> {
         loop {
             let at = self.position;

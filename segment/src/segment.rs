@@ -234,7 +234,7 @@ impl Segment {
 
     /// Returns whether `offset` is between the base offset and the base offset plus `i32::MAX`, inclusive.
     #[inline]
-    pub fn can_hold(&self, offset: Offset) -> bool {
+    pub(crate) fn can_hold(&self, offset: Offset) -> bool {
         offset.relative_to(self.base).is_some()
     }
 

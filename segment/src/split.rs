@@ -50,6 +50,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if the file cannot be read.
+    #[doc(hidden)]
     pub fn overflow(&self, limit: Option<Offset>) -> Result<Vec<Part>> {
         let file = self.log.open()?;
         let size = self.size();

@@ -69,6 +69,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] or [`Error::Corrupt`] if the first batch cannot be read.
+    #[doc(hidden)]
     pub fn first_batch_timestamp(&self) -> Result<Option<Timestamp>> {
         Ok(self.first_timestamp_in(&mut self.tail.lock())?.filter(|t| t.get() >= 0))
     }
@@ -78,6 +79,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if the time index cannot be opened.
+    #[doc(hidden)]
     pub fn largest(&self) -> Result<TimestampOffset> {
         self.largest_in(&mut self.tail.lock())
     }
@@ -101,6 +103,7 @@ impl Segment {
     /// [`Error::Io`] if the time index or the file's metadata cannot be read.
     ///
     /// Source: Kafka `LogSegment.largestTimestamp`.
+    #[doc(hidden)]
     pub fn retention_time_ms(&self) -> Result<i64> {
         if let Some(timestamp) = self.largest()?.timestamp
             && timestamp.get() >= 0
@@ -171,6 +174,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if the file's metadata cannot be read.
+    #[doc(hidden)]
     pub fn modified(&self) -> Result<Option<SystemTime>> {
         Ok(self.backend.names().stat(&self.path())?.map(|s| s.modified))
     }

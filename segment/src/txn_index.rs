@@ -153,6 +153,7 @@ impl Segment {
     ///
     /// # Errors
     /// The same as [`append_aborted`](Self::append_aborted). If an entry is out of order, none is appended.
+    #[doc(hidden)]
     pub fn append_all_aborted(&self, transactions: &[AbortedTransaction]) -> Result<()> {
         if transactions.is_empty() {
             return Ok(());

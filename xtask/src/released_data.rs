@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use kseg_format::{Batches, Codec, Offset, Timestamp};
 use kseg_io_backends::{Backend, StdBackend};
-use kseg_log::directory::OffsetCheckpoint;
+use kseg_log::internal::files::OffsetCheckpoint;
 use kseg_log::read::TimestampQuery;
 use kseg_log::{Isolation, Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 use tempfile::TempDir;

@@ -7,7 +7,7 @@ use std::collections::btree_map::Entry;
 use kseg_format::{Offset, TopicPartition};
 use kseg_log::LogConfig;
 use kseg_log::config::{ConfigResolver, ConfigSources};
-use kseg_log::directory::OffsetCheckpoint;
+use kseg_log::internal::files::OffsetCheckpoint;
 use kseg_store::internal::Source;
 
 use super::Mode;

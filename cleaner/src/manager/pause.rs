@@ -37,6 +37,7 @@ impl Manager {
     /// Pauses cleaning of a partition. Aborts a running round at its next read and waits for it to stop.
     ///
     /// Pauses nest: each call needs a matching [`resume`](Self::resume).
+    #[doc(hidden)]
     pub fn abort_and_pause(&self, partition: &TopicPartition) {
         let mut shared = self.shared.lock();
         if shared.states.pause(partition) {
@@ -61,6 +62,7 @@ impl Manager {
     ///
     /// # Errors
     /// [`Error::State`] if a concurrent call to [`resume`](Self::resume) released this call's pause.
+    #[doc(hidden)]
     pub fn abort(&self, partition: &TopicPartition) -> Result<()> {
         self.abort_and_pause(partition);
         self.resume(partition)
@@ -86,6 +88,7 @@ impl Manager {
     ///
     /// # Errors
     /// The errors of [`Log::truncate_to`], or [`Error::Io`] if the checkpoint cannot be written.
+    #[doc(hidden)]
     pub fn truncate_to(&self, partition: &TopicPartition, offset: Offset) -> Result<bool> {
         let Some(log) = self.log(partition) else { return Ok(false) };
         // The log decides under its own mutex, because a roll between a check and the truncation would seal
@@ -104,6 +107,7 @@ impl Manager {
     ///
     /// # Errors
     /// The errors of the truncation, or [`Error::Io`] if the checkpoint cannot be written.
+    #[doc(hidden)]
     pub fn truncate_fully_and_start_at(
         &self,
         partition: &TopicPartition,
@@ -121,6 +125,7 @@ impl Manager {
     ///
     /// # Errors
     /// [`Error::Io`] if the checkpoint file cannot be read or written.
+    #[doc(hidden)]
     pub fn lower_checkpoint(&self, partition: &TopicPartition, offset: Offset) -> Result<()> {
         let mut shared = self.shared.lock();
         let Some(managed) = shared.logs.get(partition).cloned() else { return Ok(()) };
@@ -138,6 +143,7 @@ impl Manager {
     ///
     /// # Errors
     /// The errors of [`Log::update_config`].
+    #[doc(hidden)]
     pub fn update_config(&self, partition: &TopicPartition, config: LogConfig) -> Result<()> {
         let Some(log) = self.log(partition) else { return Ok(()) };
         let ends = log.config().cleanup_policy.compact && !config.cleanup_policy.compact;
@@ -174,6 +180,7 @@ impl Manager {
     ///
     /// # Errors
     /// [`Error::State`] if the partition is not paused, or [`Error::Io`] if a checkpoint cannot be updated.
+    #[doc(hidden)]
     pub fn moved(&self, partition: &TopicPartition, dir: &std::path::Path, log: Arc<Log>) -> Result<()> {
         let mut shared = self.shared.lock();
         match shared.states.get(partition) {
@@ -202,6 +209,7 @@ impl Manager {
     /// The caller must [`resume`](Self::resume) each one afterwards.
     ///
     /// Source: Kafka `LogCleanerManager.pauseCleaningForNonCompactedPartitions`.
+    #[doc(hidden)]
     pub fn pause_for_retention(&self) -> Vec<(TopicPartition, Arc<Log>)> {
         let mut shared = self.shared.lock();
         let deleting: Vec<_> = shared

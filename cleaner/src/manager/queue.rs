@@ -11,7 +11,6 @@ use kseg_log::{Log, TopicPartition};
 use super::{Job, ManagedLog, Manager, Shared};
 use crate::dirty::{Reset, Rules, Sections};
 use crate::error::{Error, Result};
-use crate::select::select;
 use crate::space::Space;
 use crate::states::PartitionState;
 use crate::sync::MutexGuard;
@@ -57,7 +56,6 @@ impl Manager {
             candidates.extend(self.inspect(&mut shared, &managed, failed));
         }
         failed.extend(self.write_raised(&mut shared));
-        shared.last_selection = Some(select(candidates.iter().map(|one| (&one.sections, &one.rules))));
 
         candidates.sort_by(|a, b| b.sections.cleanable_ratio().total_cmp(&a.sections.cleanable_ratio()));
         let spaces = space_of_dirs(&candidates);

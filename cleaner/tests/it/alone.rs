@@ -4,13 +4,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use kseg_cleaner::{Cleaner, CleanerOptions, Error, Pace, Unhindered};
+use kseg_cleaner::{Cleaner, CleanerOptions, Error, Manager, ManagerOptions, Pace, Unhindered};
 use kseg_format::{
     BatchOptions, EndTransactionMarker, LeaderEpoch, Offset, Origin, Producer, ProducerEpoch, ProducerId,
     RecordBatchBuilder, Sequence, Timestamp, testing,
 };
 use kseg_io_backends::Backend;
 use kseg_log::{Isolation, Log, LogConfig, OpenOptions};
+
+use crate::fixture::wait_until;
 
 const DIR: &str = "/data/t-0";
 
@@ -141,4 +143,52 @@ fn a_round_stops_at_damage_that_could_hide_an_abort() {
         disk.names().write(&path, &damaged, false).unwrap();
         assert!(cleaner().compact(&log, None, &Unhindered).is_err(), "byte {at}");
     }
+}
+
+/// Returns a log with three sealed segments, each of which has the same key, and its background thread.
+fn started(pairs: &[(&str, &str)]) -> (Log, kseg_cleaner::Threads) {
+    let config = LogConfig::from_pairs(pairs.iter().copied()).unwrap();
+    let log = Log::open_unreplicated("prices", OpenOptions { config, ..OpenOptions::new(memory()) }).unwrap();
+    let mut options = ManagerOptions::default();
+    options.backoff_ms = 1;
+    let threads = Manager::start_for(&log, options).unwrap();
+
+    for _ in 0..3 {
+        log.append_record(Some(b"coffee"), Some(b"3.20")).unwrap();
+        log.sync().unwrap();
+        log.roll(None).unwrap();
+    }
+    (log, threads)
+}
+
+#[test]
+fn one_call_compacts_a_log_in_the_background() {
+    let (log, threads) = started(&[("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0")]);
+    wait_until(|| threads.manager().checkpoint(log.partition()).unwrap() == Some(Offset::new(3)));
+
+    let records = log.records(Offset::ZERO, Isolation::Committed).unwrap();
+    assert_eq!(Vec::from_iter(records.map(|record| record.unwrap().offset.get())), [2]);
+
+    log.close().unwrap();
+    let manager = threads.manager().clone();
+    threads.stop();
+    assert!(manager.pass(&mut Cleaner::new(Default::default()).unwrap()).failed.is_empty());
+    assert_eq!(manager.totals().troubles, 0);
+}
+
+#[test]
+fn one_call_applies_retention_to_a_log_that_is_not_compacted() {
+    let (log, threads) = started(&[("retention.bytes", "1")]);
+    wait_until(|| log.log_start_offset() == Offset::new(2));
+
+    assert_eq!(threads.manager().totals().rounds, 0);
+    threads.stop();
+}
+
+#[test]
+fn an_error_that_main_returns_prints_its_message() {
+    let mut options = CleanerOptions::default();
+    options.load_factor = 2.0;
+    let error = Cleaner::new(options).unwrap_err();
+    assert_eq!(format!("{error:?}"), error.to_string());
 }

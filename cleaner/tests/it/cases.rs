@@ -1,6 +1,6 @@
 //! Regression tests for known cleaner bugs in log selection.
 
-use kseg_cleaner::internal::{LogFacts, Reset, Rules, Sections, SegmentFacts, select};
+use kseg_cleaner::internal::{LogFacts, Reset, Rules, Sections, SegmentFacts};
 use kseg_format::{Offset, Timestamp};
 
 use crate::{TestLog, min_lag, ratio};
@@ -25,10 +25,6 @@ fn two_segments(clean: u64, dirty: u64, dirty_since: i64, rules: &Rules, now: i6
     Sections::of(&log, rules, Timestamp::new(now))
 }
 
-fn is_selected(log: &Sections, rules: &Rules) -> bool {
-    select([(log, rules)]).chosen == Some(0)
-}
-
 #[test]
 fn an_out_of_range_checkpoint_is_reset_to_the_log_start() {
     let first_dirty = |checkpoint: Option<i64>| {
@@ -48,18 +44,18 @@ fn an_out_of_range_checkpoint_is_reset_to_the_log_start() {
 fn the_dirty_ratio_of_large_logs_is_exact() {
     let log = two_segments(3_221_225_472, 3_221_225_472, 1, &Rules::default(), 5000);
     assert_eq!(log.cleanable_ratio(), 0.5);
-    assert!(is_selected(&log, &ratio(0.49)));
-    assert!(!is_selected(&log, &ratio(0.5)));
+    assert!(log.is_eligible(&ratio(0.49)));
+    assert!(!log.is_eligible(&ratio(0.5)));
 }
 
 #[test]
 fn selection_waits_for_a_roll_the_ratio_and_the_min_lag() {
     let all_active = TestLog::new(1, 100_000).sections(&ratio(0.0), 5000);
-    assert!(!is_selected(&all_active, &ratio(0.0)));
+    assert!(!all_active.is_eligible(&ratio(0.0)));
 
     let rules = ratio(0.5);
-    assert!(!is_selected(&two_segments(1000, 1000, 1, &rules, 5000), &rules));
-    assert!(is_selected(&two_segments(1000, 1001, 1, &rules, 5000), &rules));
+    assert!(!two_segments(1000, 1000, 1, &rules, 5000).is_eligible(&rules));
+    assert!(two_segments(1000, 1001, 1, &rules, 5000).is_eligible(&rules));
 
     let lag = min_lag(1000);
     let young = TestLog::new(2, 100).times(0, 4001);
@@ -71,6 +67,6 @@ fn selection_waits_for_a_roll_the_ratio_and_the_min_lag() {
 fn a_slow_log_is_selected_after_the_max_lag() {
     let rules = Rules { max_compaction_lag_ms: 1000, ..ratio(0.9) };
     let now = 1_000_000;
-    assert!(is_selected(&two_segments(10_000, 100, now - 1001, &rules, now), &rules));
-    assert!(!is_selected(&two_segments(10_000, 100, now - 1000, &rules, now), &rules));
+    assert!(two_segments(10_000, 100, now - 1001, &rules, now).is_eligible(&rules));
+    assert!(!two_segments(10_000, 100, now - 1000, &rules, now).is_eligible(&rules));
 }

@@ -355,3 +355,14 @@ pub(crate) fn at(base: i64, entries: &[Entry<'_>]) -> Bytes {
     };
     batch(options, &times, entries).freeze()
 }
+
+/// Waits for a condition, with a timeout.
+pub(crate) fn wait_until(condition: impl Fn() -> bool) {
+    for _ in 0..60_000 {
+        if condition() {
+            return;
+        }
+        std::thread::sleep(std::time::Duration::from_millis(1));
+    }
+    panic!("timed out waiting for the condition");
+}

@@ -14,7 +14,7 @@ use kseg_log::cleanup::Compaction;
 use kseg_log::runtime::{Clock, ManualClock, ManualScheduler};
 use kseg_log::{Log, LogConfig, LogDir, LogDirOptions, LogManager, OpenOptions, TopicPartition};
 
-use crate::fixture::{Entry, NOW, batch, kv, tombstone};
+use crate::fixture::{Entry, NOW, batch, kv, tombstone, wait_until};
 
 const HOUR: i64 = 3_600_000;
 
@@ -646,17 +646,6 @@ fn threads_report_a_failed_checkpoint_write() {
     assert_eq!(threaded.manager.totals().rounds, 1);
     assert_eq!(threaded.manager.last_failure().unwrap().0, p(0));
     assert_eq!(threaded.manager.uncleanable().len(), 1);
-}
-
-/// Waits for a condition, with a timeout.
-fn wait_until(condition: impl Fn() -> bool) {
-    for _ in 0..60_000 {
-        if condition() {
-            return;
-        }
-        std::thread::sleep(std::time::Duration::from_millis(1));
-    }
-    panic!("timed out waiting for the condition");
 }
 
 #[test]

@@ -2,7 +2,8 @@
 
 use kseg_io_backends::{Backend, StdBackend};
 use kseg_log::TopicPartition;
-use kseg_log::config::{ConfigResolver, ConfigSources, NodeAssignment};
+use kseg_log::config::{ConfigResolver, ConfigSources};
+use kseg_log::internal::cluster::NodeAssignment;
 use kseg_log::internal::inspect::DirSnapshot;
 use kseg_log::internal::own_files::deletion_marker;
 use kseg_store::TopicConfig;

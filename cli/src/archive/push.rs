@@ -11,7 +11,8 @@ use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::internal::units::parse_duration;
 use kseg_io_backends::{Backend, StdBackend};
 use kseg_log::config::{ConfigResolver, ConfigSources};
-use kseg_log::directory::{CLUSTER_METADATA_TOPIC, OffsetCheckpoint};
+use kseg_log::directory::CLUSTER_METADATA_TOPIC;
+use kseg_log::internal::files::OffsetCheckpoint;
 use kseg_store::internal::Directory;
 
 use super::UrlArg;

@@ -14,7 +14,7 @@ use kseg_cleaner::diagnostics::Next;
 use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_io_backends::{Backend, StdBackend};
-use kseg_log::directory::OffsetCheckpoint;
+use kseg_log::internal::files::OffsetCheckpoint;
 use kseg_log::internal::inspect::FolderStamps;
 use kseg_log::{Log, LogDirOptions, TopicPartition};
 

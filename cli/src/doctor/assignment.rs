@@ -10,8 +10,8 @@ use kseg_format::checkpoint::checkpoint_files::{HIGH_WATERMARKS, RECOVERY_POINTS
 use kseg_format::checkpoint::parse_offsets;
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{TopicPartition, Uuid};
-use kseg_log::config::{AssignedReplica, NodeAssignment};
 use kseg_log::directory::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
+use kseg_log::internal::cluster::{AssignedReplica, NodeAssignment};
 
 use super::identity::{Dir, Ensemble};
 use super::quorum;

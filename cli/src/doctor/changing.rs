@@ -6,8 +6,8 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
-use kseg_log::config::NodeAssignment;
 use kseg_log::directory::{DirKind, parse_dir_name};
+use kseg_log::internal::cluster::NodeAssignment;
 use kseg_repair::Problem;
 
 use super::identity::Ensemble;

@@ -372,7 +372,7 @@ fn describe(folder: &Path, kind: Kind, lines: &[Example], survey: Option<&Survey
         ),
         Kind::MissingPartition => finding.command("restore them under their original names; if they were moved or deleted on purpose, or another broker has a replica, preview the repair that accepts that", repair),
         Kind::ReplayNeeded => finding.command(
-            "replay the journal before a broker or an older release opens the directory",
+            "replay the journal before a broker opens the directory",
             format!("{repair} --write"),
         ),
         Kind::NodeIdentity => finding.action(restore_identity(survey.is_some_and(Survey::has_server_properties))),

@@ -8,8 +8,8 @@ use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{NewerFormat, Uuid};
 use kseg_io_backends::StdBackend;
 use kseg_log::Error;
-use kseg_log::config::NodeAssignment;
 use kseg_log::directory::parse_dir_name;
+use kseg_log::internal::cluster::NodeAssignment;
 use serde_json::Value;
 
 use super::assignment::{has_segment, topic_id};

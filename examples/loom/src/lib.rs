@@ -3,14 +3,12 @@
 #[cfg(not(loom))]
 pub mod server;
 
-use std::sync::Arc;
-
-use kseg_log::{BatchWriter, Log, Offset, Result, WriterOptions};
+use kseg_log::{Log, Offset, Result};
 use kseg_store::{Ack, Consumer, Partition, Record, Store};
 
 /// Appends a record and makes it visible to consumers. Returns its offset.
-pub fn publish(log: &Arc<Log>, value: &[u8]) -> Result<Offset> {
-    let offset = append(log, value)?;
+pub fn publish(log: &Log, value: &[u8]) -> Result<Offset> {
+    let offset = log.append_record(None, Some(value))?;
     log.advance_high_watermark(offset.next());
     Ok(offset)
 }
@@ -18,18 +16,12 @@ pub fn publish(log: &Arc<Log>, value: &[u8]) -> Result<Offset> {
 /// Publishes like [`publish`], but with a deliberate race.
 ///
 /// Another thread can publish between the check and the update. The update then hides that thread's record.
-pub fn publish_racy(log: &Arc<Log>, value: &[u8]) -> Result<Offset> {
-    let offset = append(log, value)?;
+pub fn publish_racy(log: &Log, value: &[u8]) -> Result<Offset> {
+    let offset = log.append_record(None, Some(value))?;
     if log.high_watermark() <= offset {
         log.update_high_watermark(offset.next());
     }
     Ok(offset)
-}
-
-fn append(log: &Arc<Log>, value: &[u8]) -> Result<Offset> {
-    let mut writer = BatchWriter::new(Arc::clone(log), WriterOptions::default());
-    let sent = writer.append(None, None, Some(value), &[])?;
-    Ok(writer.flush()?.or(sent).and_then(|info| info.last_offset).expect("one record was written"))
 }
 
 /// Books the only seat. Returns whether this call got it.

@@ -10,7 +10,7 @@ use kseg_loom_example::{
 };
 use kseg_store::{Consumer, Partition, Record, Store, TopicConfig};
 
-fn two_publishers(publish: fn(&Arc<Log>, &[u8]) -> Result<Offset>) {
+fn two_publishers(publish: fn(&Log, &[u8]) -> Result<Offset>) {
     model::check(move || {
         let log = model::log();
         let other = model::spawn({

@@ -29,7 +29,7 @@ const CONFIG: [(&str, &str); 4] = [
     ("file.delete.delay.ms", "0"),
 ];
 
-/// Opens a directory for any number of groups. Their concurrent flushes share one sync.
+/// Opens a directory for any number of groups. Their concurrent syncs share one sync.
 pub fn open_dir(path: &Path, backend: Arc<dyn Backend>) -> kseg_log::Result<Arc<LogDir>> {
     let options = LogDirOptions {
         // Otherwise, a replica's recovery truncates at a damaged batch, even if it was acknowledged.
@@ -64,7 +64,7 @@ impl Group {
 
         // A killed process can leave entries that are readable and not durable. Raft takes them for durable.
         let group = Group { dir, entries, states, removal: RwLock::new(()) };
-        group.flush()?;
+        group.sync()?;
         Ok(group)
     }
 
@@ -80,7 +80,7 @@ impl Group {
         read(&self.entries, wanted.start.max(stored.start)..wanted.end.min(stored.end))
     }
 
-    /// Appends entries, the first of which has the index `first`. They are durable after the next flush.
+    /// Appends entries, the first of which has the index `first`. They are durable after the next sync.
     pub(crate) fn append(&self, first: u64, entries: &[Vec<u8>]) -> Result<()> {
         let stored = self.indexes();
         if first != stored.end && !stored.is_empty() {
@@ -113,7 +113,7 @@ impl Group {
         Ok(read(&self.states, end.saturating_sub(1)..end)?.pop().filter(|state| !state.is_empty()))
     }
 
-    /// Replaces the state. It is durable after the next flush.
+    /// Replaces the state. It is durable after the next sync.
     pub(crate) fn set_state(&self, state: Vec<u8>) -> Result<()> {
         let durable = self.states.durable_offset().get();
         if durable - self.states.log_start_offset().get() > OLD_STATES_MAX {
@@ -124,12 +124,12 @@ impl Group {
     }
 
     /// Makes the entries and the state durable.
-    pub(crate) fn flush(&self) -> Result<()> {
+    pub(crate) fn sync(&self) -> Result<()> {
         Ok(self.dir.commit(&[&self.entries, &self.states]).into_iter().collect::<kseg_log::Result<()>>()?)
     }
 
-    /// Starts a [`flush`](Self::flush) without blocking.
-    pub(crate) fn start_flush(&self) -> impl Future<Output = kseg_log::Result<()>> + Send + use<> {
+    /// Starts a [`sync`](Self::sync) without blocking.
+    pub(crate) fn start_sync(&self) -> impl Future<Output = kseg_log::Result<()>> + Send + use<> {
         let results = self.dir.commit_async(&[Arc::clone(&self.entries), Arc::clone(&self.states)]);
         async move { results.await.into_iter().collect() }
     }

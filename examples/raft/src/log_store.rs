@@ -32,8 +32,8 @@ struct State<N: NodeId> {
 pub struct LogStore<C: RaftTypeConfig> {
     reader: LogReader<C>,
     state: State<C::NodeId>,
-    /// The task that reports the latest flush. openraft requires that writes complete in their order.
-    flushing: Option<JoinHandle<()>>,
+    /// The task that reports the latest sync. openraft requires that writes complete in their order.
+    syncing: Option<JoinHandle<()>>,
 }
 
 /// A reader of a group's entries, for replication.
@@ -69,16 +69,16 @@ impl<C: RaftTypeConfig> LogStore<C> {
         .await?;
 
         let reader = LogReader { group: Arc::new(group), config: PhantomData };
-        Ok(LogStore { reader, state, flushing: None })
+        Ok(LogStore { reader, state, syncing: None })
     }
 
-    /// Runs `change` after the earlier flushes.
+    /// Runs `change` after the earlier syncs.
     async fn write(
         &mut self,
         change: impl FnOnce(&Group) -> group::Result<()> + Send + 'static,
     ) -> Result<(), C> {
-        if let Some(flushing) = self.flushing.take() {
-            flushing.await.map_err(|error| failure::<C>(ErrorVerb::Write, &error))?;
+        if let Some(syncing) = self.syncing.take() {
+            syncing.await.map_err(|error| failure::<C>(ErrorVerb::Write, &error))?;
         }
 
         let group = Arc::clone(&self.reader.group);
@@ -117,7 +117,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for LogStore<C> {
 
     async fn save_vote(&mut self, vote: &Vote<C::NodeId>) -> Result<(), C> {
         self.state.vote = Some(vote.clone());
-        self.write_state(Group::flush).await
+        self.write_state(Group::sync).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<C::NodeId>>, C> {
@@ -148,14 +148,14 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for LogStore<C> {
         })
         .await?;
 
-        let flush = self.reader.group.start_flush();
-        let earlier = self.flushing.take();
-        self.flushing = Some(tokio::spawn(async move {
+        let sync = self.reader.group.start_sync();
+        let earlier = self.syncing.take();
+        self.syncing = Some(tokio::spawn(async move {
             if let Some(earlier) = earlier {
                 // Its own callback has its result.
                 let _ = earlier.await;
             }
-            callback.log_io_completed(flush.await.map_err(io::Error::other));
+            callback.log_io_completed(sync.await.map_err(io::Error::other));
         }));
         Ok(())
     }
@@ -169,7 +169,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for LogStore<C> {
         self.state.purged = Some(last);
 
         // The id must be durable first, because the log may then have no entry to take it from.
-        self.write_state(move |group| group.flush().and_then(|()| group.purge(end))).await
+        self.write_state(move |group| group.sync().and_then(|()| group.purge(end))).await
     }
 }
 

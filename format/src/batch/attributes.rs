@@ -59,6 +59,7 @@ impl Attributes {
 
     /// Returns the codec id, from 0 to 7.
     #[inline]
+    #[doc(hidden)]
     pub const fn codec_id(self) -> u8 {
         (self.0 & CODEC) as u8
     }
@@ -101,7 +102,7 @@ impl Attributes {
 
     /// Returns `true` if the base timestamp field holds a delete horizon (bit 6).
     #[inline]
-    pub const fn has_delete_horizon(self) -> bool {
+    pub(crate) const fn has_delete_horizon(self) -> bool {
         self.0 & DELETE_HORIZON != 0
     }
 }

@@ -478,6 +478,7 @@ impl RecordBatchBuilder {
     /// # Errors
     /// See [`build`](RecordBatchBuilder::build). On error, `buffer` is unchanged.
     #[inline]
+    #[doc(hidden)]
     pub fn exchange(&mut self, buffer: &mut BytesMut) -> Result<Option<usize>, EncodeError> {
         if self.options.codec != Codec::None {
             let Some(batch) = self.build()? else { return Ok(None) };

@@ -83,6 +83,7 @@ impl BatchHeader {
     ///
     /// No checksum covers a base offset. After a seek or a gap, only the next batch can show that damage has raised it.
     #[inline]
+    #[doc(hidden)]
     pub fn overlaps_next(&self, following: &[u8]) -> bool {
         BatchHeader::read(following)
             .is_ok_and(|next| next.base_offset().unwrap_or(next.last_offset()) <= self.last_offset())

@@ -91,6 +91,7 @@ impl<'a> RecordStream<'a> {
 
     /// Returns an iterator over the remaining records, or `None` if they are decompressed on demand.
     #[inline]
+    #[doc(hidden)]
     pub fn buffered(&self) -> Option<Records<'a>> {
         match &self.source {
             Source::Plain(records) => Some(records.clone()),

@@ -66,6 +66,7 @@ impl Journal {
     ///
     /// # Errors
     /// The same as [`retain`](Self::retain).
+    #[doc(hidden)]
     pub fn retain_appends<E: From<Error>>(
         &self,
         select: impl FnOnce() -> Result<Vec<Vec<u8>>, E>,

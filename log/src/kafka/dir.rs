@@ -181,12 +181,14 @@ impl LogDir {
 
     /// Returns the identity of the directory. A caller that keeps its own files there should [wrap](DirAnchor::wrap) its
     /// backend.
+    #[doc(hidden)]
     pub fn anchor(&self) -> &DirAnchor {
         &self.inner.shared.anchor
     }
 
     /// Returns an error, with file and line, for each checkpoint that was malformed when the directory was
     /// opened.
+    #[doc(hidden)]
     pub fn damaged_checkpoints(&self) -> &[CheckpointError] {
         &self.inner.damaged_checkpoints
     }
@@ -208,6 +210,7 @@ impl LogDir {
     }
 
     /// Returns the names of unrecognized files and directories found on open. They are never modified.
+    #[doc(hidden)]
     pub fn unknown(&self) -> &[String] {
         &self.inner.unknown
     }
@@ -216,6 +219,7 @@ impl LogDir {
     ///
     /// # Errors
     /// [`Error::SmallFile`] if the file is malformed, or [`Error::Io`] if it cannot be read.
+    #[doc(hidden)]
     pub fn meta_properties(&self) -> Result<Option<MetaProperties>> {
         let _call = self.inner.enter()?;
         let path = self.inner.path.join(MetaProperties::FILE_NAME);

@@ -23,7 +23,7 @@ pub struct EpochEnd {
 
 /// The checkpoint file update that a change to the leader epoch cache requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum FileWrite {
+pub(crate) enum FileWrite {
     /// No write is needed.
     None,
     /// The file can be rewritten later. The write may be skipped if the directory no longer exists.
@@ -35,7 +35,7 @@ pub enum FileWrite {
 /// The effect of an operation on a [`LeaderEpochCache`].
 #[must_use = "the checkpoint file may have to be written"]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct EpochChange {
+pub(crate) struct EpochChange {
     /// Whether the entries changed.
     pub changed: bool,
     /// Whether and when the checkpoint file must be written.
@@ -48,13 +48,13 @@ impl EpochChange {
 
 /// An in-memory list of a log's leader epochs and their start offsets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LeaderEpochCache {
+pub(crate) struct LeaderEpochCache {
     entries: Vec<EpochEntry>,
 }
 
 impl LeaderEpochCache {
     /// Creates an empty cache.
-    pub fn new() -> LeaderEpochCache {
+    pub(crate) fn new() -> LeaderEpochCache {
         LeaderEpochCache::default()
     }
 
@@ -63,7 +63,7 @@ impl LeaderEpochCache {
     ///
     /// # Errors
     /// [`LeaderEpochError`] for a negative epoch or offset.
-    pub fn from_entries(
+    pub(crate) fn from_entries(
         entries: impl IntoIterator<Item = EpochEntry>,
     ) -> Result<LeaderEpochCache, LeaderEpochError> {
         let mut cache = LeaderEpochCache::new();
@@ -80,7 +80,7 @@ impl LeaderEpochCache {
     ///
     /// # Errors
     /// [`LeaderEpochError`] on a negative epoch or offset; nothing is changed.
-    pub fn assign(
+    pub(crate) fn assign(
         &mut self,
         epoch: LeaderEpoch,
         start_offset: Offset,
@@ -102,7 +102,7 @@ impl LeaderEpochCache {
     }
 
     /// Removes the entries that start at or after `end_offset`. Does nothing for a negative offset.
-    pub fn truncate_from_end(&mut self, end_offset: Offset) -> EpochChange {
+    pub(crate) fn truncate_from_end(&mut self, end_offset: Offset) -> EpochChange {
         if end_offset.get() < 0 || !self.pop_while(|entry| entry.start_offset >= end_offset) {
             return EpochChange::NONE;
         }
@@ -113,7 +113,7 @@ impl LeaderEpochCache {
     ///
     /// The epoch that contains `start_offset` now starts there, and earlier epochs are removed. Unlike Kafka,
     /// this requests no file write if nothing changed.
-    pub fn truncate_from_start(&mut self, start_offset: Offset) -> EpochChange {
+    pub(crate) fn truncate_from_start(&mut self, start_offset: Offset) -> EpochChange {
         let removed = self.entries.partition_point(|entry| entry.start_offset <= start_offset);
         if removed == 0 {
             return EpochChange::NONE;
@@ -127,7 +127,7 @@ impl LeaderEpochCache {
     }
 
     /// Removes all entries without requesting a checkpoint write.
-    pub fn clear(&mut self) -> EpochChange {
+    pub(crate) fn clear(&mut self) -> EpochChange {
         let changed = !self.entries.is_empty();
         self.entries.clear();
         EpochChange { changed, write: FileWrite::None }
@@ -135,14 +135,14 @@ impl LeaderEpochCache {
 
     /// Removes all entries and requests an immediate checkpoint write. The write is requested even for an
     /// empty cache, because the file may have zero length.
-    pub fn clear_and_flush(&mut self) -> EpochChange {
+    pub(crate) fn clear_and_flush(&mut self) -> EpochChange {
         EpochChange { write: FileWrite::Now, ..self.clear() }
     }
 
     /// Returns where `epoch` ends. The latest epoch ends at `log_end_offset`.
     ///
     /// Returns `None` if `epoch` is -1 (undefined) or above all known epochs.
-    pub fn end_offset_for(&self, epoch: LeaderEpoch, log_end_offset: Offset) -> Option<EpochEnd> {
+    pub(crate) fn end_offset_for(&self, epoch: LeaderEpoch, log_end_offset: Offset) -> Option<EpochEnd> {
         if epoch.get() == -1 {
             return None;
         }
@@ -156,44 +156,28 @@ impl LeaderEpochCache {
     }
 
     /// Returns the epoch that contains `offset`, or `None` if the offset precedes the first entry.
-    pub fn epoch_for_offset(&self, offset: Offset) -> Option<LeaderEpoch> {
+    pub(crate) fn epoch_for_offset(&self, offset: Offset) -> Option<LeaderEpoch> {
         let after = self.entries.partition_point(|entry| entry.start_offset <= offset);
         after.checked_sub(1).map(|index| self.entries[index].epoch)
     }
 
-    /// Returns the entry for `epoch`, if any.
-    pub fn entry(&self, epoch: LeaderEpoch) -> Option<EpochEntry> {
-        self.entries.iter().copied().find(|entry| entry.epoch == epoch)
-    }
-
     /// Returns the entry with the highest epoch.
-    pub fn latest(&self) -> Option<EpochEntry> {
+    pub(crate) fn latest(&self) -> Option<EpochEntry> {
         self.entries.last().copied()
     }
 
     /// Returns the entry with the lowest epoch.
-    pub fn earliest(&self) -> Option<EpochEntry> {
+    pub(crate) fn earliest(&self) -> Option<EpochEntry> {
         self.entries.first().copied()
     }
 
-    /// Returns the last entry below `epoch`.
-    pub fn previous(&self, epoch: LeaderEpoch) -> Option<EpochEntry> {
-        let from = self.entries.partition_point(|entry| entry.epoch < epoch);
-        from.checked_sub(1).map(|index| self.entries[index])
-    }
-
-    /// Returns the first entry above `epoch`.
-    pub fn next(&self, epoch: LeaderEpoch) -> Option<EpochEntry> {
-        self.entries.get(self.above(epoch)).copied()
-    }
-
     /// Returns all entries in ascending order.
-    pub fn entries(&self) -> &[EpochEntry] {
+    pub(crate) fn entries(&self) -> &[EpochEntry] {
         &self.entries
     }
 
     /// Returns whether the cache has no entries.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
@@ -218,18 +202,11 @@ impl LeaderEpochCache {
     epoch.get(),
     start_offset.get()
 )]
-pub struct LeaderEpochError {
+pub(crate) struct LeaderEpochError {
     /// The epoch.
     pub epoch: LeaderEpoch,
     /// The start offset.
     pub start_offset: Offset,
-}
-
-impl LeaderEpochError {
-    /// Returns the name of the equivalent Kafka exception.
-    pub fn kafka_name(&self) -> &'static str {
-        "IllegalArgumentException"
-    }
 }
 
 #[cfg(test)]

@@ -620,6 +620,7 @@ impl Log {
 
     /// Returns the time of the last flush in Unix milliseconds. Initially this is the time the log was
     /// opened.
+    #[doc(hidden)]
     pub fn last_flush_ms(&self) -> i64 {
         self.inner.last_flush_ms.load(Ordering::Relaxed)
     }

@@ -30,17 +30,16 @@ use kseg_format::{Offset, ProducerId};
 use crate::error::ProducerStateError;
 pub use entry::{ProducerBatch, ProducerEntry};
 use id_map::IdMap;
-pub use snapshots::{DiscardedSnapshot, SnapshotStore};
-pub use update::{BatchEffect, EndMarker, ProducerUpdate, TransactionVersion};
+pub use snapshots::DiscardedSnapshot;
+pub(crate) use snapshots::SnapshotStore;
+pub(crate) use update::{BatchEffect, ProducerUpdate};
+pub use update::{EndMarker, TransactionVersion};
 use verification::Verification;
 pub use verification::{TransactionRequest, VerificationGuard};
 
-/// The grace period after the maximum timeout before a transaction counts as late.
-const LATE_TRANSACTION_BUFFER_MS: i64 = 5 * 60 * 1000;
-
 /// The physical location of a batch: a segment and a byte position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SegmentPosition {
+pub(crate) struct SegmentPosition {
     /// Base offset of the segment.
     pub segment_base: Offset,
     /// Position in the segment's file.
@@ -49,7 +48,7 @@ pub struct SegmentPosition {
 
 /// The beginning of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TransactionStart {
+pub(crate) struct TransactionStart {
     /// The transaction's producer.
     pub producer: ProducerId,
     /// The base offset of the transaction's first batch.
@@ -60,7 +59,7 @@ pub struct TransactionStart {
 
 /// A transaction that was committed or aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CompletedTransaction {
+pub(crate) struct CompletedTransaction {
     /// The transaction's producer.
     pub producer: ProducerId,
     /// The base offset of the transaction's first batch.
@@ -77,7 +76,7 @@ pub struct CompletedTransaction {
 /// Validate an append with a [`ProducerUpdate`], write it, and then [`commit`](Self::commit) the update.
 /// Snapshots of the state are saved through a [`SnapshotStore`].
 #[derive(Debug)]
-pub struct ProducerState {
+pub(crate) struct ProducerState {
     producers: IdMap<ProducerEntry>,
     verifications: IdMap<Verification>,
     ongoing: BTreeMap<Offset, TransactionStart>,
@@ -90,15 +89,13 @@ pub struct ProducerState {
     last_snapshot: Offset,
     snapshots: BTreeSet<Offset>,
     expiration_ms: i64,
-    transaction_timeout_ms_max: i64,
 }
 
 impl ProducerState {
     /// Creates an empty state at offset 0, with no snapshots.
     ///
-    /// Idle producers expire after `expiration_ms`. `transaction_timeout_ms_max` is the longest transaction
-    /// timeout a producer may request.
-    pub fn new(expiration_ms: i64, transaction_timeout_ms_max: i64) -> ProducerState {
+    /// Idle producers expire after `expiration_ms`.
+    pub(crate) fn new(expiration_ms: i64) -> ProducerState {
         ProducerState {
             producers: IdMap::default(),
             verifications: IdMap::default(),
@@ -109,17 +106,16 @@ impl ProducerState {
             last_snapshot: Offset::ZERO,
             snapshots: BTreeSet::new(),
             expiration_ms,
-            transaction_timeout_ms_max,
         }
     }
 
     /// Returns the state of producer `id`, if it is tracked.
-    pub fn producer(&self, id: ProducerId) -> Option<&ProducerEntry> {
+    pub(crate) fn producer(&self, id: ProducerId) -> Option<&ProducerEntry> {
         self.producers.get(&id)
     }
 
     /// Returns all producers, sorted by ID.
-    pub fn producers(&self) -> Vec<&ProducerEntry> {
+    pub(crate) fn producers(&self) -> Vec<&ProducerEntry> {
         let mut entries: Vec<&ProducerEntry> = self.producers.values().collect();
         entries.sort_unstable_by_key(|entry| entry.id());
         entries
@@ -131,7 +127,7 @@ impl ProducerState {
     }
 
     /// Returns `true` if there are no producers and no completed transactions waiting for the high watermark.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.producers.is_empty() && self.completed.is_empty()
     }
 
@@ -140,7 +136,7 @@ impl ProducerState {
     ///
     /// For each transaction in turn, call [`ProducerState::last_stable_offset`] and then
     /// [`ProducerState::complete`].
-    pub fn commit(&mut self, update: ProducerUpdate) -> Vec<CompletedTransaction> {
+    pub(crate) fn commit(&mut self, update: ProducerUpdate) -> Vec<CompletedTransaction> {
         let (copies, completed) = update.into_parts();
         for copy in copies {
             if copy.settles_verification && !self.verifications.is_empty() {
@@ -163,7 +159,7 @@ impl ProducerState {
     ///
     /// This is the start of the earliest open transaction of another producer, or the offset after the marker
     /// if none starts before it.
-    pub fn last_stable_offset(&self, completed: &CompletedTransaction) -> Offset {
+    pub(crate) fn last_stable_offset(&self, completed: &CompletedTransaction) -> Offset {
         // An update of several batches also opens the transactions that start after this marker.
         let after_marker = completed.last_offset.next();
         let mut earlier = self.ongoing.values().take_while(|start| start.offset < after_marker);
@@ -174,7 +170,7 @@ impl ProducerState {
     ///
     /// # Errors
     /// [`ProducerStateError::UnknownTransaction`] if the transaction is not open. The state is unchanged.
-    pub fn complete(&mut self, completed: &CompletedTransaction) -> Result<(), ProducerStateError> {
+    pub(crate) fn complete(&mut self, completed: &CompletedTransaction) -> Result<(), ProducerStateError> {
         let Some(start) = self.ongoing.remove(&completed.first_offset) else {
             return Err(ProducerStateError::UnknownTransaction {
                 producer: completed.producer,
@@ -194,7 +190,7 @@ impl ProducerState {
 
     /// Returns the start of the earliest transaction that is open, or whose marker is not yet below the high
     /// watermark.
-    pub fn first_unstable(&self) -> Option<TransactionStart> {
+    pub(crate) fn first_unstable(&self) -> Option<TransactionStart> {
         let undecided = self.ongoing.values().next();
         let unreplicated = self.completed.values().next().map(|(start, _)| start);
         match (undecided, unreplicated) {
@@ -204,12 +200,12 @@ impl ProducerState {
     }
 
     /// Returns the first offset of the earliest open transaction.
-    pub fn first_undecided(&self) -> Option<Offset> {
+    pub(crate) fn first_undecided(&self) -> Option<Offset> {
         self.ongoing.keys().next().copied()
     }
 
     /// Stops tracking completed transactions whose marker is below `high_watermark`.
-    pub fn high_watermark_moved(&mut self, high_watermark: Offset) {
+    pub(crate) fn high_watermark_moved(&mut self, high_watermark: Offset) {
         self.forget_completed_before(high_watermark);
         self.unlisted_markers_end.take_if(|end| *end <= high_watermark);
     }
@@ -234,18 +230,9 @@ impl ProducerState {
         self.unlisted_markers_end = None;
     }
 
-    /// Returns `true` if the earliest open transaction appears to be hanging: its producer's last write is
-    /// older than the maximum transaction timeout plus 5 minutes.
-    pub fn has_late_transaction(&self, now_ms: i64) -> bool {
-        let Some(start) = self.ongoing.values().next() else { return false };
-        let last = self.producer(start.producer).map_or(-1, ProducerEntry::raw_last_timestamp);
-        let limit = self.transaction_timeout_ms_max.saturating_add(LATE_TRANSACTION_BUFFER_MS);
-        last > 0 && now_ms.wrapping_sub(last) > limit
-    }
-
     /// Removes idle producers and pending verifications that have reached the expiration time. Producers with
     /// an open transaction are kept. Returns the number of producers removed.
-    pub fn expire(&mut self, now_ms: i64) -> usize {
+    pub(crate) fn expire(&mut self, now_ms: i64) -> usize {
         let before = self.producers.len();
         let expiration_ms = self.expiration_ms;
         self.producers.retain(|_, entry| !entry.is_expired(now_ms, expiration_ms));
@@ -254,18 +241,18 @@ impl ProducerState {
     }
 
     /// Returns the exclusive end offset of the records that this state covers.
-    pub fn map_end(&self) -> Offset {
+    pub(crate) fn map_end(&self) -> Offset {
         self.map_end
     }
 
     /// Records that this state covers all records below `offset`.
-    pub fn set_map_end(&mut self, offset: Offset) {
+    pub(crate) fn set_map_end(&mut self, offset: Offset) {
         self.map_end = offset;
     }
 
     /// Clears the cached positions of transactions that start in the segments with these base offsets. Call
     /// this after replacing the segments.
-    pub fn forget_positions(&mut self, segments: &[Offset]) {
+    pub(crate) fn forget_positions(&mut self, segments: &[Offset]) {
         let completed = self.completed.values_mut().map(|(start, _)| start);
         for start in self.ongoing.values_mut().chain(completed) {
             if start.position.is_some_and(|p| segments.contains(&p.segment_base)) {

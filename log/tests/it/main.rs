@@ -15,6 +15,7 @@ mod directories;
 mod durability;
 mod durable_reads;
 mod engines;
+mod everyday;
 mod faults;
 mod full_disk;
 mod image;

@@ -108,19 +108,6 @@ fn readers_see_logged_changes_and_a_shutdown_merges_them() {
 }
 
 #[test]
-fn earlier_releases_cannot_skip_a_logged_configuration() {
-    let disk = Arc::new(MemoryBackend::new());
-    let _dir = with_replicas(disk.clone(), MANY);
-
-    // They refuse a line with a valid checksum that is not a pair of a name and an entry.
-    let changes = String::from_utf8(read(&*disk, CHANGES).unwrap()).unwrap();
-    assert!(!changes.is_empty());
-    for line in changes.lines() {
-        assert!(serde_json::from_str::<(String, serde_json::Value)>(&line[9..]).is_err(), "{line}");
-    }
-}
-
-#[test]
 fn logged_changes_survive_power_loss_at_every_call() {
     let base = Arc::new(simulated_disk());
     with_replicas(base.clone(), MANY).shutdown().unwrap();

@@ -7,8 +7,8 @@ use kseg_format::Uuid;
 use kseg_format::metadata_files::{MetaProperties, PartitionMetadata};
 use kseg_io_backends::Backend;
 use kseg_log::Result;
-use kseg_log::config::NodeAssignment;
 use kseg_log::directory::{CLUSTER_METADATA_TOPIC, DirKind};
+use kseg_log::internal::cluster::NodeAssignment;
 use kseg_log::internal::files::has_broker_files;
 
 use super::directory::Repair;

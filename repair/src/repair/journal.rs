@@ -20,7 +20,8 @@ use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
 use kseg_log::Result;
 use kseg_log::config::ConfigSources;
-use kseg_log::directory::{DirKind, OffsetCheckpoint, parse_dir_name};
+use kseg_log::directory::{DirKind, parse_dir_name};
+use kseg_log::internal::files::OffsetCheckpoint;
 use kseg_log::internal::inspect::journal::{
     Coverage, Damage, Missing, PendingFile, Summary, locate, valid_end,
 };

@@ -76,11 +76,13 @@ problems! {
 
 impl Problem {
     /// Returns whether a newer Kafka probably wrote the data. Such a problem is never damage.
+    #[doc(hidden)]
     pub fn is_newer(self) -> bool {
         matches!(self, Problem::Attributes | Problem::NewerFormat)
     }
 
     /// Classifies an error in a batch's header or checksum.
+    #[doc(hidden)]
     pub fn of_batch(error: &DecodeError) -> Problem {
         match error {
             DecodeError::Checksum { .. } => Problem::Checksum,

@@ -176,6 +176,7 @@ impl Report {
     }
 
     /// Adds the counts of `other`, but not its findings.
+    #[doc(hidden)]
     pub fn add_counts(&mut self, other: &Report) {
         self.omitted += other.omitted;
         self.errors += other.errors;

@@ -86,6 +86,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if a file cannot be opened or read.
+    #[doc(hidden)]
     pub fn resume_point(&self) -> Result<Option<ResumePoint>> {
         let (size, largest) = (self.size(), self.verified_largest()?);
         let (indexed, last_time, indexes) = self.with_indexes(|indexes| {
@@ -126,6 +127,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if a file cannot be read.
+    #[doc(hidden)]
     pub fn can_resume(&self, point: &ResumePoint, epoch: Option<LeaderEpoch>) -> Result<bool> {
         let position = u64::from(point.last_batch.0);
         if point.base != self.base || point.size > self.size() || point.largest.offset < self.base {

@@ -115,6 +115,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if truncating fails.
+    #[doc(hidden)]
     pub fn cut_unsaved(&self, checked: Checked) -> Result<Recovered> {
         let Checked { valid_bytes, next_offset, damage } = checked;
         let _change = if damage.is_some() { Some(self.begin_cut(valid_bytes)?) } else { None };
@@ -128,6 +129,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if the tail cannot be read, saved or truncated.
+    #[doc(hidden)]
     pub fn recover_tail(&self) -> Result<Recovered> {
         let _change = self.begin_change()?;
         let TailScan { next_offset, valid_bytes, fault, .. } = self.scan_tail()?;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, OpenHow, RawFile};
-use kseg_log::directory::OffsetCheckpoint;
+use kseg_log::internal::files::OffsetCheckpoint;
 use kseg_log::internal::inspect::{Offloaded, judge_gap};
 use kseg_log::internal::own_files;
 use kseg_log::read::ReadWarning;

@@ -19,7 +19,8 @@ use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, OpenHow, RawFile};
 use kseg_log::config::{ConfigResolver, ConfigSources};
-use kseg_log::directory::{DirKind, OffsetCheckpoint, check_topic_name, parse_dir_name};
+use kseg_log::directory::{DirKind, check_topic_name, parse_dir_name};
+use kseg_log::internal::files::OffsetCheckpoint;
 use kseg_log::internal::inspect;
 use kseg_log::internal::inspect::{
     Backlog, DirSnapshot, Folder, FolderStamps, FolderState, JournalView, SegmentFile,

@@ -14,7 +14,7 @@ use kseg_format::checkpoint::checkpoint_files::{
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, StdBackend};
 use kseg_log::append::WriterOptions;
-use kseg_log::directory::OffsetCheckpoint;
+use kseg_log::internal::files::OffsetCheckpoint;
 use kseg_log::{BatchWriter, Log, LogConfig, LogDir, LogDirOptions, OpenOptions};
 use kseg_store::{Error, Record, Store, TopicConfig};
 

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use kseg_io_backends::StdBackend;
-use kseg_log::config::{ClusterMetadata, ConfigOrigin, ConfigResolver, ConfigSources};
+use kseg_log::config::{ConfigOrigin, ConfigResolver, ConfigSources};
+use kseg_log::internal::cluster::ClusterMetadata;
 use serde_json::{Value, json};
 
 use super::broker::{Broker, request};

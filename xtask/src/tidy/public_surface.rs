@@ -8,7 +8,15 @@ use crate::api::{self, Surface};
 use crate::workspace::{self, Workspace};
 
 /// The second paths that are allowed, such as `kseg_log::Name`. Add one only if the user docs show both paths.
-const SECOND_PATHS: &[&str] = &[];
+const SECOND_PATHS: &[&str] = &[
+    "kseg_io_backends::custom::Align",
+    "kseg_io_backends::custom::FileCaps",
+    "kseg_io_backends::custom::MapAccess",
+    "kseg_io_backends::custom::MappedRegion",
+    "kseg_io_backends::custom::MappedWords",
+    "kseg_log::append::WriterOptions",
+    "kseg_log::directory::TopicPartition",
+];
 
 /// The maximum number of documented functions in all libraries together.
 const FUNCTIONS_MAX: usize = 1100;

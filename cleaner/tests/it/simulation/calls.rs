@@ -12,7 +12,7 @@ use kseg_io_backends::internal::env;
 use kseg_io_backends::internal::env::Mutex;
 use kseg_log::cleanup::{Finished, Replacement, SealedSegment};
 use kseg_log::read::Fetch;
-use kseg_log::{BatchWriter, Error, Isolation, Log};
+use kseg_log::{BatchWriter, Error, Isolation, Log, NewRecord};
 
 use super::model::{Model, Record};
 use super::{Life, below};
@@ -239,6 +239,15 @@ impl Drop for Caller {
     }
 }
 
+fn append_all(log: &Log, records: &[Record]) -> kseg_log::Result<()> {
+    let encoded = Vec::from_iter(records.iter().map(|one| ([one.key], one.value.map(u64::to_be_bytes))));
+    let records = encoded.iter().map(|(key, value)| match value {
+        Some(value) => NewRecord::new(value).key(key),
+        None => NewRecord::tombstone(key),
+    });
+    log.append_all(records).map(drop)
+}
+
 fn append(log: &Log, model: &mut Model) {
     let first = log.log_end_offset();
     let epoch = LeaderEpoch::new(0);
@@ -265,8 +274,9 @@ fn append(log: &Log, model: &mut Model) {
     );
     model.append(first, &records);
     let appended = match is_follower {
-        true => traced!(log.append_as_follower(batch.freeze(), epoch)),
-        false => traced!(log.append_as_leader(batch, epoch, Origin::Client)),
+        true => traced!(log.append_as_follower(batch.freeze(), epoch)).map(drop),
+        false if records.len() == 2 => traced!(append_all(log, &records)),
+        false => traced!(log.append_as_leader(batch, epoch, Origin::Client)).map(drop),
     };
     if appended.is_err() {
         model.stop(first);

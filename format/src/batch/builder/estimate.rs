@@ -49,6 +49,7 @@ impl RecordBatchBuilder {
     }
 
     /// Returns the value of a record's length field, and the size of an uncompressed batch that has only this record.
+    #[doc(hidden)]
     pub fn sizes_alone(
         key: Option<&[u8]>,
         value: Option<&[u8]>,

@@ -43,6 +43,7 @@ impl RecordBatchBuilder {
     /// assert_eq!(Batches::new(builder.build()?.unwrap_or_default()).count(), 2);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[doc(hidden)]
     pub fn append_to_next_batch(
         &mut self,
         timestamp: Option<Timestamp>,
@@ -86,18 +87,21 @@ impl RecordBatchBuilder {
 
     /// Returns the number of batches that have records.
     #[inline]
+    #[doc(hidden)]
     pub fn batch_count(&self) -> usize {
         self.earlier.batches.len() + usize::from(!self.is_empty())
     }
 
     /// Returns the number of records in all batches.
     #[inline]
+    #[doc(hidden)]
     pub fn total_record_count(&self) -> usize {
         self.earlier.records + self.record_count()
     }
 
     /// Returns the size of the current batch alone, in bytes before compression.
     #[inline]
+    #[doc(hidden)]
     pub fn last_batch_size(&self) -> usize {
         self.len - self.earlier.size
     }

@@ -113,16 +113,19 @@ impl LogDir {
     ///
     /// # Errors
     /// Those of [`Log::flush`]. The records of a log that fails stay in the journal.
+    #[doc(hidden)]
     pub fn checkpoint_journal(&self) -> Result<()> {
         self.inner.store.journal.checkpoint()
     }
 
     /// Returns the number of bytes in the journal that wait for a checkpoint. Does no I/O.
+    #[doc(hidden)]
     pub fn journal_bytes(&self) -> u64 {
         self.inner.store.journal.used_bytes()
     }
 
     /// Returns the number and total duration of the syncs that committed to the journal. Does no I/O.
+    #[doc(hidden)]
     pub fn journal_syncs(&self) -> (u64, std::time::Duration) {
         self.inner.store.journal.created().map(|journal| journal.syncs()).unwrap_or_default()
     }

@@ -157,6 +157,7 @@ struct Replay<'d> {
 
 impl LogDir {
     /// Returns the [`warnings`](Self::warnings) about parts of the journal that were dropped when the directory was opened.
+    #[doc(hidden)]
     pub fn journal_losses(&self) -> &[String] {
         &self.inner.store.journal_losses
     }

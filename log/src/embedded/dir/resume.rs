@@ -93,6 +93,7 @@ impl LogDir {
     ///
     /// # Errors
     /// Those of [`Log::flush`] and [`checkpoint`](Self::checkpoint). The earlier points stay valid.
+    #[doc(hidden)]
     pub fn save_resume_points(&self) -> Result<()> {
         let _call = self.inner.serve()?;
         let size_max = self.inner.store.resume_size.lock();

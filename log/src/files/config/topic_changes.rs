@@ -9,8 +9,8 @@
 //! A line has the CRC-32C of its JSON, a topic name, and the new entry or `null` for a deletion. Each line is synced before
 //! the next is written, so only the last one can be torn. Applying the lines again to a newer `kseg-topics.json` is harmless.
 //!
-//! A third element has the entries of `kseg-config.json` that change in the same step. Releases up to 0.1.4 refuse such a
-//! line, and so never clean a partition without its settings. A store's directory gets none.
+//! A third element has the entries of `kseg-config.json` that change in the same step. A store's directory gets no such
+//! line, because its manifest would not cover it.
 //!
 //! The log exists only while a directory is open, or after a crash. Only a directory with many entries logs its changes, but
 //! every store keeps the seal of its manifest here. The line after it has the identity of the directory, which reveals a copy.

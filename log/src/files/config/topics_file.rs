@@ -74,7 +74,7 @@ impl Topic {
     ///
     /// # Errors
     /// [`Error::Config`] if the resulting configuration is invalid.
-    pub fn log_config(&self, defaults: &LogConfig) -> Result<LogConfig> {
+    pub(crate) fn log_config(&self, defaults: &LogConfig) -> Result<LogConfig> {
         let pairs = self.config.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         Ok(defaults.clone().with_pairs(pairs)?.without_unset())
     }

@@ -208,6 +208,7 @@ impl LogReader {
     /// sample of the segments around a gap.
     ///
     /// Yields an error for a segment that is damaged or has changed since the last read, and continues with the next one.
+    #[doc(hidden)]
     pub fn gaps(&self) -> impl Iterator<Item = Result<ReadWarning, ReadError>> {
         self.layout
             .segments
@@ -288,6 +289,7 @@ impl LogReader {
     }
 
     /// Returns the topic id in the folder that the reader has open, if there is one.
+    #[doc(hidden)]
     pub fn topic_id(&self) -> Option<Uuid> {
         self.topic_id
     }

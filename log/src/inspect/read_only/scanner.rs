@@ -228,7 +228,7 @@ impl Scanner {
     ///
     /// A writer that fills preallocated space block by block leaves an invalid batch with only zeros after a block boundary.
     /// A copy into the page cache can pause at any byte. That is recognized only if the zeros continue after the batch.
-    pub fn unwritten_from(&mut self) -> Result<Option<u64>, IoError> {
+    pub(crate) fn unwritten_from(&mut self) -> Result<Option<u64>, IoError> {
         let size = match self.peek() {
             Ok(Step::Batch(header)) if !self.is_valid()? => header.size(),
             Ok(_) => return Ok(None),

@@ -180,6 +180,7 @@ impl BrokerConfig {
     /// Returns the storage settings in a `server.properties` file that stop Kafka from starting.
     ///
     /// Settings of other parts of a broker are ignored.
+    #[doc(hidden)]
     pub fn check_properties(properties: &BTreeMap<String, String>) -> Vec<ConfigError> {
         let is_overridden = |key: &str| {
             SYNONYMS.iter().any(|(_, names)| {

@@ -272,6 +272,7 @@ impl ConfigResolver {
     /// Returns whether the directory belongs to a broker that keeps its metadata in ZooKeeper, and so has no metadata log.
     ///
     /// A broker that has migrated to KRaft is recognized only by its metadata log or its `server.properties`.
+    #[doc(hidden)]
     pub fn is_zookeeper_dir(&self) -> bool {
         self.broker.is_zookeeper && self.broker.metadata.is_none()
     }
@@ -280,6 +281,7 @@ impl ConfigResolver {
     ///
     /// Outside a broker's directory, this is true for internal topics and folders with a topic id that this crate did
     /// not create.
+    #[doc(hidden)]
     pub fn is_broker_topic(&self, topic: &str) -> bool {
         let mut ids = self.folder_ids.ids_of(topic);
         if let Some(local) = self.saved.local_topics.get(topic) {
@@ -399,6 +401,7 @@ impl ConfigResolver {
     }
 
     /// Returns whether the metadata log shows that a newer Kafka owns the directory.
+    #[doc(hidden)]
     pub fn is_newer_node(&self) -> bool {
         self.broker.newer.is_some()
     }
@@ -470,6 +473,7 @@ impl ConfigResolver {
     ///
     /// # Errors
     /// [`Error::SharedTopicId`](crate::Error::SharedTopicId) with a folder of each.
+    #[doc(hidden)]
     pub fn check_unique_ids(&self, dir: &Path) -> Result<()> {
         if self.broker.present { Ok(()) } else { self.require_unique_ids(dir) }
     }
@@ -529,11 +533,13 @@ impl ConfigResolver {
     }
 
     /// Returns the id that a topic's folders must have. A broker's folders are never checked or rewritten.
+    #[doc(hidden)]
     pub fn required_id(&self, topic: &str) -> Option<Uuid> {
         self.listed_id(topic).filter(|_| !self.is_broker_topic(topic))
     }
 
     /// Returns the partitions that were present at startup or have been opened since.
+    #[doc(hidden)]
     pub fn partitions(&self) -> Vec<TopicPartition> {
         self.folder_ids.iter().map(|(topic, index, _)| TopicPartition::new(topic, index)).collect()
     }

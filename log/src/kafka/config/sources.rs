@@ -29,6 +29,7 @@ pub struct ConfigSources {
 
 impl ConfigSources {
     /// Returns advice on how to learn a broker's topic configuration. It names only the options that are not set.
+    #[doc(hidden)]
     pub fn advice(&self) -> &'static str {
         match (&self.metadata_dir, &self.server_properties) {
             (None, None) => "pass --server-properties and --metadata-dir",

@@ -18,6 +18,7 @@ impl LogDir {
     pub const CONFIG_FILE: &str = CONFIG_FILE;
 
     /// Returns a snapshot of the directory's configuration, with the origin of each value.
+    #[doc(hidden)]
     pub fn resolver(&self) -> ConfigResolver {
         self.inner.config.lock().clone()
     }

@@ -35,6 +35,7 @@ impl LogDir {
     ///
     /// # Errors
     /// [`Error::Io`] if the lookup fails.
+    #[doc(hidden)]
     pub fn has(&self, partition: &TopicPartition) -> Result<bool> {
         check_partition(partition)?;
         let dir = &self.inner;

@@ -118,6 +118,7 @@ impl LogDir {
     ///
     /// # Errors
     /// [`Error::Offline`]. Errors of individual logs are returned in the summary.
+    #[doc(hidden)]
     pub fn load_partitions(
         &self,
         partitions: &[TopicPartition],

@@ -78,6 +78,7 @@ pub struct LogMetrics {
 
 impl LogDir {
     /// Returns the directory's counters. Unlike [`metrics`](Self::metrics), this never waits for a writer.
+    #[doc(hidden)]
     pub fn counts(&self) -> LogCounters {
         self.inner.shared.counters.counts()
     }
@@ -102,6 +103,7 @@ impl LogDir {
 /// # Status
 impl Log {
     /// Returns the number of segments. Does no I/O.
+    #[doc(hidden)]
     pub fn segment_count(&self) -> usize {
         self.inner.segments().as_slice().len()
     }

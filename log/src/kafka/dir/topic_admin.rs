@@ -47,6 +47,7 @@ impl LogDir {
     ///
     /// # Errors
     /// [`Error::Io`] if the directory cannot be listed.
+    #[doc(hidden)]
     pub fn survey(&self) -> Result<TopicSurvey> {
         self.survey_of(&self.partitions()?)
     }
@@ -73,6 +74,7 @@ impl LogDir {
     }
 
     /// Returns [`ConfigResolver::is_broker_topic`](crate::config::ConfigResolver::is_broker_topic) without copying the [`resolver`](Self::resolver).
+    #[doc(hidden)]
     pub fn is_broker_topic(&self, name: &str) -> bool {
         self.inner.config.lock().is_broker_topic(name)
     }
@@ -158,6 +160,7 @@ impl LogDir {
     ///
     /// # Errors
     /// Those of [`alter_topic`](Self::alter_topic) and [`add_partitions`](Self::add_partitions).
+    #[doc(hidden)]
     pub fn change_topic<'a>(
         &self,
         name: &str,

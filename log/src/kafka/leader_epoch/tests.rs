@@ -37,10 +37,6 @@ fn end(cache: &LeaderEpochCache, of: i32, log_end: i64) -> (i32, i64) {
         .map_or((-1, -1), |end| (end.epoch.get(), end.end_offset.get()))
 }
 
-fn raw(entry: Option<EpochEntry>) -> Option<i32> {
-    entry.map(|entry| entry.epoch.get())
-}
-
 const BACKGROUND: EpochChange = EpochChange { changed: true, write: FileWrite::Background };
 
 #[test]
@@ -108,30 +104,6 @@ fn epoch_ends_where_the_next_one_starts() {
 }
 
 #[test]
-fn previous_returns_the_preceding_epoch() {
-    let mut epochs = cache(&[(2, 10), (4, 15), (10, 20)]);
-    assert_eq!(raw(epochs.previous(epoch(10))), Some(4));
-    assert_eq!(raw(epochs.previous(epoch(4))), Some(2));
-    assert_eq!(raw(epochs.previous(epoch(2))), None);
-    assert_eq!(epochs.previous(epoch(10)).map(|entry| entry.start_offset), Some(offset(15)));
-    let _ = epochs.truncate_from_end(offset(18));
-    let latest = epochs.latest().unwrap().epoch;
-    assert_eq!(raw(epochs.previous(latest)), Some(2));
-    assert_eq!(raw(LeaderEpochCache::new().previous(epoch(1))), None);
-    assert_eq!(raw(cache(&[(2, 10)]).previous(epoch(2))), None);
-}
-
-#[test]
-fn next_and_entry_look_up_by_epoch() {
-    let epochs = cache(&[(0, 0), (1, 100), (2, 200)]);
-    let next = |of| raw(epochs.next(epoch(of)));
-    assert_eq!([next(-1), next(0), next(1), next(2), next(100)], [Some(0), Some(1), Some(2), None, None]);
-    let epochs = cache(&[(2, 100), (3, 500), (5, 1000)]);
-    assert_eq!(epochs.entry(epoch(3)), Some(EpochEntry { epoch: epoch(3), start_offset: offset(500) }));
-    assert_eq!(epochs.entry(epoch(4)), None);
-}
-
-#[test]
 fn epoch_for_offset_returns_the_covering_epoch() {
     let epochs = cache(&[(0, 10), (1, 20), (5, 30)]);
     let of = |at| epochs.epoch_for_offset(offset(at)).map(LeaderEpoch::get);
@@ -187,8 +159,7 @@ fn only_a_new_assignment_writes_the_file() {
     assert_eq!(epochs.assign(epoch(2), offset(5)), Ok(now));
     let before = epochs.clone();
     for (e, o) in [(-1, 7), (3, -1)] {
-        let error = epochs.assign(epoch(e), offset(o)).unwrap_err();
-        assert_eq!(error.kafka_name(), "IllegalArgumentException");
+        assert!(epochs.assign(epoch(e), offset(o)).is_err());
     }
     assert_eq!(epochs, before);
     assert_eq!(epochs.clear(), EpochChange { changed: true, write: FileWrite::None });

@@ -246,6 +246,7 @@ impl Log {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(hidden)]
     pub fn append_as_leader_durable(
         &self,
         batches: BytesMut,

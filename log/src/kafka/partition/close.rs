@@ -1,19 +1,21 @@
 //! Closing and abandoning a log.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_io_backends::{OpenHow, RawFile};
+use kseg_format::BATCH_OVERHEAD;
+use kseg_io_backends::{IoError, OpenHow};
 
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::{Inner, Log};
 use crate::sync::{Mutex, Ordering};
 
-/// The path and a handle of the last segment of a log that was closed while it had readers.
+/// The path and the first bytes of the last segment with batches, in a log that was closed while it had readers.
 ///
-/// The readers continue in the files. The handle shows whether those still belong to the same log.
-pub(crate) type LastFile = Mutex<Option<(PathBuf, Arc<dyn RawFile>)>>;
+/// The readers continue in the files. These bytes include a batch's offset, checksum and timestamps, so they show whether the
+/// folder still belongs to the same log.
+pub(crate) type LastFile = Mutex<Option<(PathBuf, [u8; BATCH_OVERHEAD])>>;
 
 /// # Closing
 impl Log {
@@ -107,7 +109,7 @@ impl Log {
                     drop(marks);
                     self.inner.settle_durable();
                     first = self.inner.checkpoint_closed();
-                    self.inner.keep_last_file();
+                    self.inner.note_last_file();
                 }
                 Err(error) => {
                     self.inner.fence.set(error);
@@ -128,6 +130,7 @@ impl Log {
     }
 
     /// Closes all files without a sync, as if the process had crashed. Only the backend's buffered bytes are still written.
+    #[doc(hidden)]
     pub fn abandon(&self) {
         self.inner.abandon();
     }
@@ -143,15 +146,23 @@ impl Drop for Inner {
 }
 
 impl Inner {
-    /// Sets [`LastFile`] if a reader exists. If the file cannot be opened, the readers get [`Error::Closed`] at once.
-    fn keep_last_file(&self) {
-        let has_readers = Arc::strong_count(&self.last_file) > 1;
-        let Some(path) = self.segments().active().filter(|_| has_readers).map(|active| active.path()) else {
+    /// Sets [`LastFile`] if a reader exists. If the file cannot be read, the readers get [`Error::Closed`] at once.
+    fn note_last_file(&self) {
+        if Arc::strong_count(&self.last_file) == 1 {
             return;
-        };
+        }
+        let segments = self.segments();
+        let Some(last) = segments.as_slice().iter().rfind(|segment| segment.size() > 0) else { return };
 
-        let file = self.reader_backend.open(&path, OpenHow::Read);
-        *self.last_file.lock() = file.ok().map(|file| (path, file));
+        let path = last.path();
+        *self.last_file.lock() = self.first_bytes(&path).ok().map(|bytes| (path, bytes));
+    }
+
+    /// Reads the start of the segment file at `path`, also after a close.
+    pub(crate) fn first_bytes(&self, path: &Path) -> Result<[u8; BATCH_OVERHEAD], IoError> {
+        let mut bytes = [0; BATCH_OVERHEAD];
+        self.reader_backend.open(path, OpenHow::Read)?.read_at(&mut bytes, 0)?;
+        Ok(bytes)
     }
 
     /// Lets another writer open the folder.

@@ -64,6 +64,7 @@ impl Log {
     ///
     /// The files of the active segment can otherwise lack a few hundred entries. Entries that cannot be written stay in
     /// memory, and the next roll or close reports an error that lasts.
+    #[doc(hidden)]
     pub fn write_indexes(&self) {
         if let (Ok(()), Some(active)) = (self.inner.check_writable(), self.inner.segments().active())
             && let Err(error) = active.write_indexes()

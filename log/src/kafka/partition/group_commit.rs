@@ -427,6 +427,7 @@ impl Log {
     /// # Errors
     /// [`Error::Closed`], [`Error::Fenced`] or [`Error::Offline`] if the log is not writable. [`Error::Unflushed`] if
     /// the drop of a [`BatchWriter`](crate::BatchWriter) has lost records.
+    #[doc(hidden)]
     pub fn durability(&self) -> Result<FlushHandle> {
         self.inner.locked(|_, _| {
             self.inner.check_writable()?;

@@ -29,6 +29,7 @@ impl Log {
 
     /// Returns the first offset of the earliest transaction that is still open, or whose commit or abort
     /// marker is at or above the high watermark.
+    #[doc(hidden)]
     pub fn first_unstable_offset(&self) -> Option<Offset> {
         self.inner.marks().first_unstable.map(|m| m.offset)
     }
@@ -69,6 +70,7 @@ impl Log {
     }
 
     /// Sets or removes the high watermark observer. A new observer is first called on the next change.
+    #[doc(hidden)]
     pub fn observe(&self, observer: Option<Observer>) {
         self.inner.writer.lock().observer = observer;
     }

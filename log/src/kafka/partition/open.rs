@@ -74,12 +74,13 @@ use crate::kafka::partition::lease::Lease;
 use crate::kafka::partition::marks::{LogPosition, Mark, Marks};
 use crate::kafka::partition::observer::Observer;
 use crate::kafka::partition::own_state::OpenCheckpoint;
-use crate::kafka::partition::producer_tracking::{EXPIRATION_CHECK_MS, EXPIRATION_MS, no_producers};
+use crate::kafka::partition::producer_tracking::{EXPIRATION_CHECK_MS, EXPIRATION_MS};
 use crate::kafka::partition::replay_warnings::ReplayWarnings;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::versioned::Versioned;
 use crate::kafka::partition::waiters::Waiters;
 use crate::kafka::partition::{DirLock, FolderLock, Inner, Log, Writer, batch_size_max};
+use crate::kafka::producer::ProducerState;
 use crate::kafka::topic_name::DirKind;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::clock::{Clock, SystemClock};
@@ -497,7 +498,7 @@ impl Inner {
             delayed_removals: AtomicU64::new(0),
 
             writer: Mutex::new(Writer {
-                producers: no_producers(options.producer_expiration_ms),
+                producers: ProducerState::new(options.producer_expiration_ms),
                 cuts: 0,
                 rolled_for_append: None,
                 active_created_ms: None,
@@ -878,7 +879,7 @@ impl Loading<'_> {
             bases.insert(Offset::new(i64::MAX));
         }
         // Removing the strays lists the snapshots.
-        writer.producers = no_producers(log.producer_expiration_ms);
+        writer.producers = ProducerState::new(log.producer_expiration_ms);
         log.remove_stray_snapshots(writer, &bases)?;
         if self.has_no_producers {
             log.restart_without_producers(writer, log_start, log_end)?;

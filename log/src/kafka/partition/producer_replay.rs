@@ -5,7 +5,7 @@ use kseg_format::transaction_index::AbortedTransaction;
 use kseg_format::{Batch, Offset, ProducerId};
 
 use crate::kafka::partition::marks::LogPosition;
-use crate::kafka::partition::producer_tracking::{aborted_entry, no_producers, observe};
+use crate::kafka::partition::producer_tracking::{aborted_entry, observe};
 use crate::kafka::producer::{ProducerEntry, ProducerState};
 
 /// The producer state that recovery would have after some batches.
@@ -15,7 +15,7 @@ pub struct ProducerReplay(ProducerState);
 impl ProducerReplay {
     /// Starts with the entries of a snapshot.
     pub fn new(snapshot: Vec<SnapshotEntry>) -> Self {
-        let mut state = no_producers(i64::MAX);
+        let mut state = ProducerState::new(i64::MAX);
         state.take_over(snapshot, 0);
         ProducerReplay(state)
     }

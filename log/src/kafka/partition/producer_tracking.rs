@@ -31,12 +31,6 @@ use crate::sync::Ordering;
 /// `transaction.max.timeout.ms`.
 pub(crate) const EXPIRATION_MS: i64 = 86_400_000;
 pub(crate) const EXPIRATION_CHECK_MS: u64 = 600_000;
-const TRANSACTION_TIMEOUT_MS_MAX: i64 = 900_000;
-
-/// Creates an empty producer state.
-pub(crate) fn no_producers(expiration_ms: i64) -> ProducerState {
-    ProducerState::new(expiration_ms, TRANSACTION_TIMEOUT_MS_MAX)
-}
 
 /// The snapshot files of one partition directory.
 pub(crate) struct Snapshots<'l> {
@@ -234,12 +228,14 @@ impl Log {
     }
 
     /// Returns the guard of the producer's pending verification, if any.
+    #[doc(hidden)]
     pub fn verification_guard(&self, producer: ProducerId) -> Option<VerificationGuard> {
         self.inner.writer.lock().producers.verification_guard(producer)
     }
 
     /// Sets whether starting a transaction requires a guard from
     /// [`start_verification`](Log::start_verification). Applies from the next append.
+    #[doc(hidden)]
     pub fn verify_transactions(&self, on: bool) {
         self.inner.verify_transactions.store(on, Ordering::Relaxed);
     }
@@ -435,7 +431,7 @@ impl Inner {
 
     /// Creates an empty producer state with the directory's list of snapshots.
     pub(crate) fn list_producers(&self) -> Result<ProducerState> {
-        let mut state = no_producers(self.producer_expiration_ms);
+        let mut state = ProducerState::new(self.producer_expiration_ms);
         state.list_snapshots(&mut self.snapshots())?;
         Ok(state)
     }
@@ -578,7 +574,7 @@ impl Inner {
         doubts: &mut ReplayWarnings,
     ) -> Result<ProducerState> {
         let mut store = ReadOnly(self.snapshots());
-        let mut state = no_producers(self.producer_expiration_ms);
+        let mut state = ProducerState::new(self.producer_expiration_ms);
         state.list_snapshots(&mut store)?;
         // A corrupt snapshot is reported later, when it is deleted.
         let earlier = log_start..offsets.start;

@@ -151,6 +151,7 @@ impl Log {
     /// [`Error::Segment`] if a transaction index cannot be read or rebuilt. [`Error::Lost`] if a marker is missing.
     ///
     /// Source: Kafka `UnifiedLog.collectAbortedTransactions`.
+    #[doc(hidden)]
     pub fn aborted_transactions(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTransaction>> {
         let log = &self.inner;
         log.rebuilding_lost_aborts(|| {

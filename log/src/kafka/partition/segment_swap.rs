@@ -161,6 +161,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::Closed`] if the log has no active segment.
+    #[doc(hidden)]
     pub fn active_size(&self) -> Result<u64> {
         Ok(self.inner.active()?.size())
     }

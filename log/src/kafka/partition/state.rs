@@ -156,6 +156,7 @@ impl Log {
     /// number of remaining producers.
     ///
     /// The scheduler also does this every `producer_expiration_check_ms`.
+    #[doc(hidden)]
     pub fn expire_producers(&self) -> usize {
         self.inner.expire_producers()
     }
@@ -167,6 +168,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::Segment`](crate::Error::Segment) if an index cannot be synced. The files then stay open.
+    #[doc(hidden)]
     pub fn release_idle_segments(&self) -> Result<usize> {
         self.inner.segments().active().inspect(|active| active.suspend_if_idle());
         self.inner.release_idle(|segments| segments.windows(2).collect())
@@ -177,6 +179,7 @@ impl Log {
     /// # Errors
     /// [`Error::Closed`](crate::Error::Closed) or [`Error::Fenced`](crate::Error::Fenced) if the log is not
     /// writable. [`Error::Io`](crate::Error::Io) if the write fails.
+    #[doc(hidden)]
     pub fn take_producer_snapshot(&self) -> Result<()> {
         self.inner.locked(|writer, _| {
             self.inner.check_writable()?;

@@ -10,7 +10,6 @@ use kseg_format::{Offset, ProducerId};
 
 use crate::error::Result;
 use crate::kafka::partition::marks::{LogPosition, Mark};
-use crate::kafka::partition::producer_tracking::no_producers;
 use crate::kafka::partition::replay_warnings::ReplayWarnings;
 use crate::kafka::partition::{Inner, Writer};
 use crate::kafka::producer::ProducerState;
@@ -45,7 +44,7 @@ impl Inner {
 
     fn replay_markers(&self, offsets: Range<Offset>) -> Result<ProducerState> {
         match self.has_control_batch(&offsets) {
-            Ok(false) => Ok(no_producers(self.producer_expiration_ms)),
+            Ok(false) => Ok(ProducerState::new(self.producer_expiration_ms)),
             // The replay skips damage.
             Ok(true) | Err(kseg_segment::Error::Corrupt { .. }) => {
                 let (log_start, high_watermark) = (self.marks().log_start, offsets.start);

@@ -48,11 +48,6 @@ impl ProducerBatch {
         self.last_offset
     }
 
-    /// Returns the last offset minus the base offset.
-    pub fn offset_delta(&self) -> i32 {
-        self.offset_delta
-    }
-
     /// Returns the batch's largest timestamp.
     pub fn timestamp(&self) -> Option<Timestamp> {
         Timestamp::from_raw(self.timestamp)
@@ -212,17 +207,19 @@ impl ProducerEntry {
     }
 
     /// Returns the base offset of the oldest tracked batch.
-    pub fn first_data_offset(&self) -> Option<Offset> {
+    #[cfg(test)]
+    pub(crate) fn first_data_offset(&self) -> Option<Offset> {
         self.batches().first().map(ProducerBatch::first_offset)
     }
 
     /// Returns the last offset of the newest batch.
-    pub fn last_data_offset(&self) -> Option<Offset> {
+    #[cfg(test)]
+    pub(crate) fn last_data_offset(&self) -> Option<Offset> {
         self.batches().last().map(ProducerBatch::last_offset)
     }
 
     /// Returns the recent batch with the same producer epoch and sequence range as `header`, if any.
-    pub fn duplicate_of(&self, header: &BatchHeader) -> Option<ProducerBatch> {
+    pub(crate) fn duplicate_of(&self, header: &BatchHeader) -> Option<ProducerBatch> {
         if ProducerEpoch::to_raw(header.producer_epoch()) != self.epoch {
             return None;
         }
@@ -246,10 +243,6 @@ impl ProducerEntry {
     /// Returns the coordinator epoch as it is stored.
     pub fn raw_coordinator_epoch(&self) -> i32 {
         self.coordinator_epoch
-    }
-
-    pub(crate) fn raw_last_timestamp(&self) -> i64 {
-        self.last_timestamp
     }
 
     pub(crate) fn raw_last_sequence(&self) -> i32 {

@@ -12,7 +12,7 @@ use kseg_format::producer_snapshot::{SnapshotEntry, SnapshotError, decode_snapsh
 use super::{ProducerEntry, ProducerState, TransactionStart};
 
 /// Storage for a partition's producer snapshots, each identified by its offset.
-pub trait SnapshotStore {
+pub(crate) trait SnapshotStore {
     /// The error returned by storage operations.
     type Error;
 
@@ -46,7 +46,7 @@ impl ProducerState {
     ///
     /// # Errors
     /// Returns any error from `store`.
-    pub fn list_snapshots<S: SnapshotStore>(&mut self, store: &mut S) -> Result<(), S::Error> {
+    pub(crate) fn list_snapshots<S: SnapshotStore>(&mut self, store: &mut S) -> Result<(), S::Error> {
         self.snapshots = store.list()?.into_iter().collect();
         Ok(())
     }
@@ -79,18 +79,13 @@ impl ProducerState {
     }
 
     /// Returns the offsets of the known snapshots in ascending order.
-    pub fn snapshots(&self) -> impl DoubleEndedIterator<Item = Offset> + '_ {
+    pub(crate) fn snapshots(&self) -> impl DoubleEndedIterator<Item = Offset> + '_ {
         self.snapshots.iter().copied()
     }
 
     /// Returns the offset of the newest known snapshot.
-    pub fn latest_snapshot(&self) -> Option<Offset> {
+    pub(crate) fn latest_snapshot(&self) -> Option<Offset> {
         self.snapshots.last().copied()
-    }
-
-    /// Returns the offset of the oldest known snapshot.
-    pub fn oldest_snapshot(&self) -> Option<Offset> {
-        self.snapshots.first().copied()
     }
 
     /// Writes a snapshot at [`map_end`](Self::map_end) and returns its offset. Returns `None` if the last
@@ -98,7 +93,7 @@ impl ProducerState {
     ///
     /// # Errors
     /// Returns any error from `store`, leaving the state unchanged.
-    pub fn take_snapshot<S: SnapshotStore>(
+    pub(crate) fn take_snapshot<S: SnapshotStore>(
         &mut self,
         store: &mut S,
         durable: bool,
@@ -116,26 +111,11 @@ impl ProducerState {
         Ok(Some(self.map_end))
     }
 
-    /// Resets the state for a log that now spans `log_start..log_end`. Returns any corrupt snapshots that
-    /// were deleted.
+    /// Resets the state for a `log` whose batches can be replayed from `first` on. Returns the corrupt snapshots that were deleted.
     ///
-    /// Snapshots outside that range are deleted, and so is one at `log_start` without producers. Unless the state already ends at
-    /// `log_end`, it is reloaded from the newest valid snapshot, omitting producers that have expired by
-    /// `now_ms`. The caller must then replay the batches from [`ProducerState::map_end`] to `log_end`.
-    ///
-    /// # Errors
-    /// Returns any error from `store`.
-    pub fn truncate_and_reload<S: SnapshotStore>(
-        &mut self,
-        store: &mut S,
-        log_start: Offset,
-        log_end: Offset,
-        now_ms: i64,
-    ) -> Result<Vec<DiscardedSnapshot>, S::Error> {
-        self.reload(store, log_start, log_start..log_end, now_ms)
-    }
-
-    /// Works like [`truncate_and_reload`](Self::truncate_and_reload) for a `log` whose batches can be replayed from `first` on.
+    /// Snapshots outside that range are deleted, and so is one at its start without producers. Unless the state already ends at the
+    /// log end, it is reloaded from the newest valid snapshot, without the producers that have expired by `now_ms`. The caller must
+    /// then replay the batches from [`ProducerState::map_end`] on.
     ///
     /// The batches before the log start have producers too, and a snapshot among them may be the only record of earlier ones.
     pub(crate) fn reload<S: SnapshotStore>(
@@ -211,7 +191,7 @@ impl ProducerState {
     ///
     /// # Errors
     /// Returns any error from `store`.
-    pub fn truncate_fully_and_start_at<S: SnapshotStore>(
+    pub(crate) fn truncate_fully_and_start_at<S: SnapshotStore>(
         &mut self,
         store: &mut S,
         offset: Offset,
@@ -227,7 +207,7 @@ impl ProducerState {
 
     /// Applies a new log start offset, dropping completed transactions whose marker is below it. Producers
     /// are kept.
-    pub fn log_start_moved(&mut self, log_start: Offset) {
+    pub(crate) fn log_start_moved(&mut self, log_start: Offset) {
         self.forget_completed_before(log_start);
         self.map_end = self.map_end.max(log_start);
         self.last_snapshot = self.latest_snapshot().unwrap_or(log_start);
@@ -240,7 +220,7 @@ impl ProducerState {
     ///
     /// # Errors
     /// Returns any error from `store`.
-    pub fn remove_stray_snapshots<S: SnapshotStore>(
+    pub(crate) fn remove_stray_snapshots<S: SnapshotStore>(
         &mut self,
         store: &mut S,
         segment_bases: &BTreeSet<Offset>,
@@ -256,27 +236,12 @@ impl ProducerState {
         Ok(strays)
     }
 
-    /// Removes the snapshots below `offset`.
-    ///
-    /// # Errors
-    /// Returns any error from `store`.
-    pub fn delete_snapshots_before<S: SnapshotStore>(
-        &mut self,
-        store: &mut S,
-        offset: Offset,
-    ) -> Result<(), S::Error> {
-        while let Some(oldest) = self.oldest_snapshot().filter(|oldest| *oldest < offset) {
-            self.delete_snapshot(store, oldest)?;
-        }
-        Ok(())
-    }
-
     /// Stops tracking the snapshot at `offset` and adds the `.deleted` suffix to its file. Returns `false` if
     /// the snapshot or its file does not exist.
     ///
     /// # Errors
     /// Returns any error from `store`.
-    pub fn mark_snapshot_deleted<S: SnapshotStore>(
+    pub(crate) fn mark_snapshot_deleted<S: SnapshotStore>(
         &mut self,
         store: &mut S,
         offset: Offset,

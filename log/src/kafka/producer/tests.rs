@@ -68,7 +68,7 @@ const COMMIT: bool = false;
 /// A state and the appends of a log, one batch each unless said otherwise.
 impl ProducerState {
     pub(super) fn for_tests() -> ProducerState {
-        ProducerState::new(DAY_MS, 900_000)
+        ProducerState::new(DAY_MS)
     }
 
     /// Returns the effect of appending `batch`, without committing it.
@@ -379,14 +379,14 @@ fn idle_producers_expire() {
 
 #[test]
 fn producer_expires_exactly_at_the_limit() {
-    let mut state = ProducerState::new(200, 900_000);
+    let mut state = ProducerState::new(200);
     state.append(CLIENT, TestBatch { timestamp: 1000, ..data(1, 0, 0, 0) }).unwrap();
     assert_eq!((state.expire(1199), state.expire(1200)), (0, 1));
 }
 
 #[test]
 fn state_with_an_unreplicated_transaction_is_not_empty() {
-    let mut state = ProducerState::new(200, 900_000);
+    let mut state = ProducerState::new(200);
     assert!(state.is_empty());
     state.append(CLIENT, TestBatch { timestamp: 1000, ..in_transaction(1, 0, 0, 0) }).unwrap();
     state.end(1, 0, true, 1).unwrap();
@@ -417,23 +417,6 @@ fn empty_control_batch_does_not_end_a_transaction() {
     state.append(CLIENT, in_transaction(1, 0, 0, 1)).unwrap();
     state.append(REPLICATION, control(1, 0, 2)).unwrap();
     assert_eq!(state.unstable(), Some(1));
-}
-
-#[test]
-fn late_transactions_are_detected() {
-    const LATE_MS: i64 = 900_000 + 300_000;
-    let mut state = ProducerState::for_tests();
-    let at = |timestamp, batch| TestBatch { timestamp, ..batch };
-    state.append(CLIENT, at(500, in_transaction(1, 0, 0, 100))).unwrap();
-    assert!(!state.has_late_transaction(500 + LATE_MS));
-    assert!(state.has_late_transaction(501 + LATE_MS));
-    state.append(CLIENT, at(600, in_transaction(2, 0, 0, 150))).unwrap();
-    assert!(state.has_late_transaction(601 + LATE_MS));
-    state.end(1, 0, COMMIT, 200);
-    assert!(state.has_late_transaction(601 + LATE_MS));
-    assert!(!state.has_late_transaction(600 + LATE_MS));
-    state.end(2, 0, COMMIT, 250);
-    assert!(!state.has_late_transaction(i64::MAX));
 }
 
 #[test]
@@ -762,7 +745,7 @@ proptest! {
                     let _ = state.complete(&completed);
                 }
             }
-            let _ = (state.first_unstable(), state.has_late_transaction(number(2)), state.expire(number(5)));
+            let _ = (state.first_unstable(), state.expire(number(5)));
         }
     }
 }

@@ -37,7 +37,7 @@ impl TransactionVersion {
     }
 
     /// Returns `true` if a marker must have a higher producer epoch than the transaction's batches.
-    pub const fn bumps_epochs(self) -> bool {
+    pub(crate) const fn bumps_epochs(self) -> bool {
         self.0 >= 2
     }
 }
@@ -65,7 +65,7 @@ impl EndMarker {
 /// The effect of a batch on its producer's state.
 #[must_use = "a duplicate must not be appended"]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BatchEffect {
+pub(crate) enum BatchEffect {
     /// No effect: the batch has no producer ID, or is an empty control batch.
     Nothing,
     /// The batch is valid new data.
@@ -84,7 +84,7 @@ pub enum BatchEffect {
 ///
 /// Source: Kafka `ProducerAppendInfo`, `UnifiedLog.analyzeAndValidateProducerState`.
 #[derive(Debug)]
-pub struct ProducerUpdate {
+pub(crate) struct ProducerUpdate {
     origin: Origin,
     version: Option<TransactionVersion>,
     /// `Some` if verification is required. Contains the guard supplied with the append.
@@ -112,14 +112,14 @@ pub(super) struct WorkingCopy {
 impl ProducerUpdate {
     /// Creates an empty update for an append from `origin`. `version` is the request's transaction version,
     /// or `None` for replication and recovery.
-    pub fn new(origin: Origin, version: Option<TransactionVersion>) -> ProducerUpdate {
+    pub(crate) fn new(origin: Origin, version: Option<TransactionVersion>) -> ProducerUpdate {
         let (copies, by_id, completed) = (Vec::new(), HashMap::default(), Vec::new());
         ProducerUpdate { origin, version, verified: None, copies, by_id, completed }
     }
 
     /// Enables verification: a batch may start a transaction only if `guard` matches its producer's pending
     /// guard.
-    pub fn verified_by(mut self, guard: Option<VerificationGuard>) -> ProducerUpdate {
+    pub(crate) fn verified_by(mut self, guard: Option<VerificationGuard>) -> ProducerUpdate {
         self.verified = Some(guard);
         self
     }
@@ -141,7 +141,7 @@ impl ProducerUpdate {
     ///
     /// # Errors
     /// [`ProducerStateError`] if a check fails.
-    pub fn append_batch(
+    pub(crate) fn append_batch(
         &mut self,
         state: &ProducerState,
         header: &BatchHeader,
@@ -188,22 +188,26 @@ impl ProducerUpdate {
     }
 
     /// Returns `true` if the update affects no producer.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.copies.is_empty()
     }
 
     /// Returns the staged state of each affected producer. The entries list only the batches of this append.
-    pub fn working_copies(&self) -> impl Iterator<Item = &ProducerEntry> {
+    #[cfg(test)]
+    pub(crate) fn working_copies(&self) -> impl Iterator<Item = &ProducerEntry> {
         self.copies.iter().map(|copy| &copy.entry)
     }
 
     /// Returns the transactions started by this append, grouped by producer and then in offset order.
-    pub fn started_transactions(&self) -> impl Iterator<Item = &TransactionStart> {
+    #[cfg(test)]
+    pub(crate) fn started_transactions(&self) -> impl Iterator<Item = &TransactionStart> {
         self.copies.iter().flat_map(|copy| &copy.started)
     }
 
     /// Returns the transactions ended by this append, in marker order.
-    pub fn completed_transactions(&self) -> &[CompletedTransaction] {
+    #[cfg(test)]
+    pub(crate) fn completed_transactions(&self) -> &[CompletedTransaction] {
         &self.completed
     }
 

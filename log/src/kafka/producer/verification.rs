@@ -25,6 +25,7 @@ impl VerificationGuard {
 
     /// Returns `true` if the producer's pending guard `kept` exists and equals `given`, the guard supplied
     /// with a batch.
+    #[doc(hidden)]
     pub fn allows(kept: Option<VerificationGuard>, given: Option<VerificationGuard>) -> bool {
         kept.is_some() && kept == given
     }
@@ -96,7 +97,7 @@ impl ProducerState {
     ///
     /// # Errors
     /// [`ProducerStateError::InvalidProducerEpoch`] if `epoch` is below the producer's current epoch.
-    pub fn start_verification(
+    pub(crate) fn start_verification(
         &mut self,
         producer: ProducerId,
         (epoch, sequence): (ProducerEpoch, Sequence),
@@ -127,7 +128,7 @@ impl ProducerState {
     }
 
     /// Returns the guard of the producer's pending verification, if any.
-    pub fn verification_guard(&self, producer: ProducerId) -> Option<VerificationGuard> {
+    pub(crate) fn verification_guard(&self, producer: ProducerId) -> Option<VerificationGuard> {
         self.verifications.get(&producer).map(|verification| verification.guard)
     }
 }

@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use kseg_format::Offset;
 use kseg_format::transaction_index::AbortedTransaction;
-use kseg_io_backends::IoError;
-use kseg_io_backends::internal::check_name;
+use kseg_io_backends::{IoError, Verdict};
 
 use super::{LogSource, RecordBuffer, has_transaction};
 use crate::error::{Error, Result};
@@ -34,9 +33,13 @@ impl Drain {
         let log = &*source.log;
         let closed = || Error::Closed { dir: log.dir.clone() };
 
-        let (path, file) = last_file.lock().clone().ok_or_else(closed)?;
+        let (path, bytes) = last_file.lock().clone().ok_or_else(closed)?;
         let reader = open_at(log, offset);
-        check_name(log.reader_backend.names(), &*file, &path).map_err(|_| closed())?;
+        match log.first_bytes(&path) {
+            Ok(found) if found == bytes => {}
+            Err(error) if error.verdict() != Verdict::Absent => return Err(error.into()),
+            _ => return Err(closed()),
+        }
 
         // The next writer can replace the records above the high watermark.
         let marks = log.marks();

@@ -15,7 +15,7 @@ use std::time::SystemTime;
 use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_log::config::{ConfigResolver, ConfigSources};
-use kseg_log::directory::OffsetCheckpoint;
+use kseg_log::internal::files::OffsetCheckpoint;
 use kseg_log::internal::inspect;
 use kseg_log::internal::inspect::{JournalIndex, JournalView};
 

@@ -94,7 +94,7 @@ impl Scanner {
     /// Returns the position of a valid batch that proves that the current one is damaged, and not an append in progress.
     ///
     /// After the bytes that the current batch claims, a batch with stale offsets is proof too.
-    pub fn batch_after_tail(&mut self) -> Result<Option<u64>> {
+    pub(crate) fn batch_after_tail(&mut self) -> Result<Option<u64>> {
         if let Some(next) = self.next_valid_batch()? {
             return Ok(Some(next));
         }

@@ -58,6 +58,7 @@ use crate::kafka::partition::Writer;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::{aborted_entry, observe};
 use crate::kafka::partition::segment_list::Segments;
+use crate::kafka::producer::ProducerState;
 
 /// The result of checking the batches of a segment.
 struct Scan {
@@ -370,9 +371,7 @@ impl Loading<'_> {
             // A replay from the last snapshot for each segment would make recovery quadratic too.
             writer.producers.set_map_end(segment.base_offset());
         } else {
-            writer.producers.restart_from(crate::kafka::partition::producer_tracking::no_producers(
-                log.producer_expiration_ms,
-            ));
+            writer.producers.restart_from(ProducerState::new(log.producer_expiration_ms));
         }
         let base = segment.base_offset();
         let mut known = log.segments();

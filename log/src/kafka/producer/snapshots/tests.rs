@@ -53,7 +53,7 @@ fn snapshot(state: &mut ProducerState, files: &mut Files) -> Option<i64> {
 }
 
 fn reload(state: &mut ProducerState, files: &mut Files, start: i64, end: i64) -> Vec<DiscardedSnapshot> {
-    state.truncate_and_reload(files, Offset::new(start), Offset::new(end), 0).unwrap()
+    state.reload(files, Offset::new(start), Offset::new(start)..Offset::new(end), 0).unwrap()
 }
 
 /// Snapshots at each of `offsets`, each ending with a non-transactional batch.
@@ -179,7 +179,7 @@ fn expired_producers_are_not_loaded() {
     let (_, mut files) = with_snapshots(&[1]);
     let mut state = fresh(&mut files);
     let long_after = 10 * 86_400_000;
-    state.truncate_and_reload(&mut files, Offset::ZERO, Offset::new(1), long_after).unwrap();
+    state.reload(&mut files, Offset::ZERO, Offset::ZERO..Offset::new(1), long_after).unwrap();
     assert_eq!((state.is_empty(), state.map_end()), (true, Offset::new(1)));
 }
 
@@ -196,15 +196,15 @@ fn marking_a_snapshot_deleted_reports_whether_it_existed() {
 }
 
 #[test]
-fn late_transaction_survives_a_reload() {
+fn an_open_transaction_survives_a_reload() {
     let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
     state.append(CLIENT, in_transaction(1, 0, 0, 500)).unwrap();
     snapshot(&mut state, &mut files);
     let mut state = fresh(&mut files);
     reload(&mut state, &mut files, 0, 501);
-    assert!(state.has_late_transaction(2_000_000));
+    assert_eq!(state.first_undecided(), Some(Offset::new(500)));
     reload(&mut state, &mut files, 0, 400);
-    assert!(!state.has_late_transaction(2_000_000));
+    assert_eq!(state.first_undecided(), None);
 }
 
 #[test]
@@ -235,15 +235,6 @@ fn snapshot_after_a_marker_keeps_the_last_data_batch() {
     let entry = state.entry(2);
     assert_eq!(entry.last_timestamp().unwrap().get(), 4);
     assert_eq!((entry.last_data_offset(), entry.transaction_start()), (None, None));
-}
-
-#[test]
-fn snapshots_are_deleted_below_an_offset() {
-    let (mut state, mut files) = with_snapshots(&[2, 3]);
-    state.delete_snapshots_before(&mut files, Offset::new(3)).unwrap();
-    assert_eq!(files.offsets(), [3]);
-    state.delete_snapshots_before(&mut files, Offset::new(4)).unwrap();
-    assert!(files.offsets().is_empty());
 }
 
 #[test]
