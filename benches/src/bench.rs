@@ -25,26 +25,25 @@ pub(crate) const STREAM_RATE: f64 = 200.0;
 
 /// The data sizes of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Scale {
+pub(crate) struct Scale {
     /// The number of bytes after which an append workload starts again with empty files.
-    pub file_cap: u64,
+    pub(crate) file_cap: u64,
     /// The size of the log in read scenarios.
-    pub log_bytes: u64,
+    pub(crate) log_bytes: u64,
     /// The number of partitions or segments in the `many-*` scenarios.
-    pub many: usize,
+    pub(crate) many: usize,
 }
 
 impl Scale {
     /// For figures: files up to 512 MiB, a log of 1 GiB, 10 000 partitions or segments.
-    pub const FULL: Scale = Scale { file_cap: 512 << 20, log_bytes: 1 << 30, many: 10_000 };
+    pub(crate) const FULL: Scale = Scale { file_cap: 512 << 20, log_bytes: 1 << 30, many: 10_000 };
     /// For checking results: files up to 4 MiB, a log of 64 MiB, 50 partitions or segments.
-    pub const TINY: Scale = Scale { file_cap: 4 << 20, log_bytes: 64 << 20, many: 50 };
+    pub(crate) const TINY: Scale = Scale { file_cap: 4 << 20, log_bytes: 64 << 20, many: 50 };
 }
 
 /// A scenario runner. Its files are in one working directory, which is removed on drop.
 #[derive(Debug)]
-pub struct Bench {
+pub(crate) struct Bench {
     backends: Vec<Arc<dyn Backend>>,
     durable_backends: Vec<Arc<dyn Backend>>,
     scale: Scale,
@@ -74,7 +73,7 @@ impl Bench {
     ///
     /// # Errors
     /// Returns [`BenchError::Io`] if the directory cannot be created.
-    pub fn new(
+    pub(crate) fn new(
         backends: Vec<Arc<dyn Backend>>,
         parent: &Path,
         scale: Scale,
@@ -105,7 +104,7 @@ impl Bench {
     ///
     /// # Errors
     /// Returns [`BenchError::Asked`] unless the rate is between 1 and 1,000,000.
-    pub fn arriving(mut self, rate: f64) -> Result<Bench, BenchError> {
+    pub(crate) fn arriving(mut self, rate: f64) -> Result<Bench, BenchError> {
         check_rate(rate)?;
         self.rate = Some(rate);
         Ok(self)
@@ -113,11 +112,11 @@ impl Bench {
 
     /// Makes each candidate of an append workload run continuously for `duration` per round, with rolls and retention.
     ///
-    /// The time series are in the [`Details`](crate::Details). Scenarios of other kinds are skipped.
+    /// Scenarios of other kinds are skipped.
     ///
     /// # Errors
     /// Returns [`BenchError::Asked`] unless the duration is between 100 milliseconds and 24 hours.
-    pub fn soaking(mut self, duration: Duration) -> Result<Bench, BenchError> {
+    pub(crate) fn soaking(mut self, duration: Duration) -> Result<Bench, BenchError> {
         if !(Duration::from_millis(100)..=MAX_SOAK).contains(&duration) {
             return Err(BenchError::Asked(format!(
                 "a soak must last between 100ms and 24h, not {duration:?}"
@@ -131,7 +130,7 @@ impl Bench {
     ///
     /// Scenarios of other kinds are skipped.
     #[must_use]
-    pub fn through_store(mut self) -> Bench {
+    pub(crate) fn through_store(mut self) -> Bench {
         self.through_store = true;
         self
     }
@@ -154,14 +153,14 @@ impl Bench {
     }
 
     /// Makes the runner stop before its next slice once `stop` is set.
-    pub fn stopping(mut self, stop: Arc<AtomicBool>) -> Bench {
+    pub(crate) fn stopping(mut self, stop: Arc<AtomicBool>) -> Bench {
         self.stop = stop;
         self
     }
 
     /// Adds backends that only run in workloads that sync every append, such as those with the `zeroed` option.
     #[must_use]
-    pub fn with_durable_backends(mut self, extra: Vec<Arc<dyn Backend>>) -> Bench {
+    pub(crate) fn with_durable_backends(mut self, extra: Vec<Arc<dyn Backend>>) -> Bench {
         self.durable_backends = extra;
         self
     }
@@ -175,12 +174,12 @@ impl Bench {
     }
 
     /// Returns the working directory.
-    pub fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
 
     /// Returns the data sizes.
-    pub fn scale(&self) -> Scale {
+    pub(crate) fn scale(&self) -> Scale {
         self.scale
     }
 
@@ -257,7 +256,7 @@ impl Bench {
     }
 
     /// Returns the backends under test.
-    pub fn backends(&self) -> &[Arc<dyn Backend>] {
+    pub(crate) fn backends(&self) -> &[Arc<dyn Backend>] {
         &self.backends
     }
 

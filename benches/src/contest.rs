@@ -8,19 +8,17 @@ mod state;
 use std::time::{Duration, Instant};
 
 use rustix::time::ClockId;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub(crate) use self::deadline::Deadline;
-pub(crate) use self::state::Contest;
-use crate::details::Details;
+pub(crate) use self::state::{Contest, Turns};
 use crate::error::BenchError;
-use crate::stats::Summary;
+use crate::recorder::Recorder;
 
 /// The unit of a rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
-pub enum Unit {
+pub(crate) enum Unit {
     /// Bytes, as stored or as given to a codec.
     Bytes,
     /// Appends, each durable before the next.
@@ -34,7 +32,7 @@ pub enum Unit {
 }
 
 /// One implementation of a scenario, such as a bare loop or the log on a backend.
-pub trait Work {
+pub(crate) trait Work {
     /// Runs a fixed input, reads the result back and returns a hash that must be equal for all candidates.
     ///
     /// Called once before the first slice, and not timed.
@@ -63,56 +61,63 @@ pub trait Work {
         Ok(())
     }
 
-    /// Returns additional measurements of the slices since the last call, if the work collects any.
-    fn take_details(&mut self) -> Option<Details> {
-        None
+    /// Returns the samples that the slices since the last call have recorded.
+    fn take_samples(&mut self) -> Recorder {
+        Recorder::default()
     }
 }
 
 /// The measurements of one timed run of a candidate.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Slice {
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Slice {
     /// The number of units completed.
-    pub units: u64,
+    pub(crate) units: u64,
     /// The elapsed time.
-    pub seconds: f64,
+    pub(crate) seconds: f64,
     /// User and system CPU time of the whole process, including io_uring workers.
-    pub cpu_seconds: f64,
+    #[serde(default)]
+    pub(crate) cpu_seconds: f64,
     /// The latencies, if units arrived at a fixed rate.
-    pub latency: Option<Latency>,
+    pub(crate) latency: Option<Latency>,
 }
 
 impl Slice {
     /// Returns units per second.
-    pub fn rate(&self) -> f64 {
+    pub(crate) fn rate(&self) -> f64 {
         self.units as f64 / self.seconds
     }
 
+    /// Returns the value in the tables: the rate, or [`Latency::p99_us`] at a fixed rate.
+    pub(crate) fn figure(&self) -> f64 {
+        self.latency.map_or_else(|| self.rate(), |latency| latency.p99_us)
+    }
+
     /// Returns the value to compare: the rate, or the inverse of [`Latency::p99_us`] at a fixed rate. Higher is better.
-    pub fn speed(&self) -> f64 {
+    pub(crate) fn speed(&self) -> f64 {
         self.latency.map_or_else(|| self.rate(), |latency| 1.0 / latency.p99_us)
     }
 
     /// Returns units per CPU second.
-    pub fn cpu_rate(&self) -> f64 {
+    pub(crate) fn cpu_rate(&self) -> f64 {
         self.units as f64 / self.cpu_seconds
     }
 }
 
 /// The latencies of a slice in microseconds, counted from the time each unit was due.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Latency {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Latency {
     /// The median.
-    pub p50_us: f64,
+    pub(crate) p50_us: f64,
     /// The 99th percentile.
-    pub p99_us: f64,
+    pub(crate) p99_us: f64,
     /// The maximum.
-    pub max_us: f64,
+    pub(crate) max_us: f64,
 }
 
 impl Latency {
     /// Sorts `latencies` and returns their nearest-rank percentiles, or `None` if there are none.
-    pub fn of(latencies: &mut [Duration]) -> Option<Latency> {
+    pub(crate) fn of(latencies: &mut [Duration]) -> Option<Latency> {
         latencies.sort_unstable();
         let us = |latency: &Duration| latency.as_secs_f64() * 1e6;
         let percentile =
@@ -124,7 +129,7 @@ impl Latency {
 
 /// A stopwatch that adds up the timed parts of a slice.
 #[derive(Debug)]
-pub struct Watch {
+pub(crate) struct Watch {
     at_least: Duration,
     elapsed: Duration,
     running: Duration,
@@ -133,12 +138,12 @@ pub struct Watch {
 
 impl Watch {
     /// Creates a stopwatch for a slice of at least this length.
-    pub fn new(at_least: Duration) -> Watch {
+    pub(crate) fn new(at_least: Duration) -> Watch {
         Watch { at_least, elapsed: Duration::ZERO, running: Duration::ZERO, units: 0 }
     }
 
     /// Times `part`, which returns the number of units it completed.
-    pub fn time(&mut self, part: impl FnOnce() -> Result<u64, BenchError>) -> Result<(), BenchError> {
+    pub(crate) fn time(&mut self, part: impl FnOnce() -> Result<u64, BenchError>) -> Result<(), BenchError> {
         let ran = cpu_time(ClockId::ProcessCPUTime);
         let begin = Instant::now();
         let units = part();
@@ -149,7 +154,7 @@ impl Watch {
     }
 
     /// Returns `true` until the slice has reached its length.
-    pub fn runs(&self) -> bool {
+    pub(crate) fn runs(&self) -> bool {
         self.elapsed < self.at_least
     }
 
@@ -158,7 +163,7 @@ impl Watch {
     }
 
     /// Returns the measured slice.
-    pub fn stop(self) -> Slice {
+    pub(crate) fn stop(self) -> Slice {
         Slice {
             units: self.units,
             seconds: self.elapsed.as_secs_f64(),
@@ -174,151 +179,33 @@ pub(crate) fn cpu_time(clock: ClockId) -> Duration {
 }
 
 /// The number and length of the slices in a comparison.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Plan {
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Plan {
     /// The number of measured rounds. Each has one slice of every candidate.
-    pub rounds: usize,
+    pub(crate) rounds: usize,
     /// The target length of a slice.
-    #[serde(serialize_with = "seconds")]
-    pub slice: Duration,
+    #[serde(serialize_with = "to_seconds", deserialize_with = "from_seconds")]
+    pub(crate) slice: Duration,
 }
 
-pub(crate) fn hexadecimal<S: serde::Serializer>(hash: &u64, to: S) -> Result<S::Ok, S::Error> {
-    to.collect_str(&format_args!("{hash:08x}"))
-}
-
-fn seconds<S: serde::Serializer>(duration: &Duration, to: S) -> Result<S::Ok, S::Error> {
+fn to_seconds<S: Serializer>(duration: &Duration, to: S) -> Result<S::Ok, S::Error> {
     to.serialize_f64(duration.as_secs_f64())
 }
 
+fn from_seconds<'de, D: Deserializer<'de>>(stored: D) -> Result<Duration, D::Error> {
+    Duration::try_from_secs_f64(f64::deserialize(stored)?).map_err(serde::de::Error::custom)
+}
+
 /// A candidate in a comparison.
-pub struct Entrant {
+pub(crate) struct Entrant {
     /// A backend, a codec, or the name of a reference loop.
-    pub name: String,
+    pub(crate) name: String,
     /// The index of its reference among the candidates, or `None` if it is a reference.
-    pub reference: Option<usize>,
+    pub(crate) reference: Option<usize>,
     /// The development target: the minimum ratio to the reference.
-    pub goal: Option<f64>,
+    pub(crate) goal: Option<f64>,
     /// The implementation to time.
-    pub work: Box<dyn Work>,
-}
-
-impl std::fmt::Debug for Entrant {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Entrant")
-            .field("name", &self.name)
-            .field("reference", &self.reference)
-            .finish_non_exhaustive()
-    }
-}
-
-/// The results of one candidate.
-#[derive(Clone, Debug, Serialize)]
-pub struct Measured {
-    /// The candidate's name.
-    pub name: String,
-    /// The name of its reference.
-    pub reference: Option<String>,
-    /// Its development target.
-    pub goal: Option<f64>,
-    /// Units per second. Unlike the ratios, this varies with the load on the machine.
-    pub rate: Option<Summary>,
-    /// Speed divided by the reference's speed in the same round.
-    pub ratio: Option<Summary>,
-    /// Units per CPU second divided by the reference's in the same round.
-    pub cpu_ratio: Option<Summary>,
-    /// Speed divided by that of the first candidate that is not a reference.
-    pub to_first: Option<Summary>,
-    /// Latencies, where units arrived at a fixed rate.
-    pub latency: Option<Latencies>,
-    /// The slices, round by round.
-    pub slices: Vec<Slice>,
-}
-
-/// The latencies of a candidate over its slices, in microseconds.
-///
-/// A median of slices hides rare stalls. [`Details::latency_percentiles_us`] has the percentiles of all appends.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Latencies {
-    /// The slices' [`Latency::p50_us`].
-    pub p50_us: Summary,
-    /// The slices' [`Latency::p99_us`].
-    pub p99_us: Summary,
-    /// The maximum over all slices.
-    pub max_us: f64,
-}
-
-impl Latencies {
-    fn of(slices: &[Slice]) -> Option<Latencies> {
-        let each = || slices.iter().filter_map(|slice| slice.latency);
-        let over = |of: fn(Latency) -> f64| Summary::of(&each().map(of).collect::<Vec<_>>());
-        Some(Latencies {
-            p50_us: over(|latency| latency.p50_us)?,
-            p99_us: over(|latency| latency.p99_us)?,
-            max_us: each().map(|latency| latency.max_us).fold(0.0, f64::max),
-        })
-    }
-}
-
-/// The results of a comparison.
-#[derive(Clone, Debug, Serialize)]
-pub struct Outcome {
-    /// The result hash that all candidates agreed on. Serialized as hexadecimal text.
-    #[serde(serialize_with = "hexadecimal")]
-    pub hash: u64,
-    /// Candidates, in their order.
-    pub entrants: Vec<Measured>,
-}
-
-/// Checks all candidates, then runs them in rounds.
-///
-/// # Errors
-/// Returns the first error of any candidate, or [`BenchError::Wrong`] if two results differ.
-pub fn run(entrants: &mut [Entrant], plan: Plan) -> Result<Outcome, BenchError> {
-    run_unless(entrants, plan, Deadline::default(), |_| false)
-}
-
-/// Like [`run`], but passes the completed fraction to `stopped` before each slice and stops if it returns `true`.
-///
-/// After the first round, it starts only those that should end before `deadline`.
-pub(crate) fn run_unless(
-    entrants: &mut [Entrant],
-    plan: Plan,
-    deadline: Deadline,
-    mut stopped: impl FnMut(f64) -> bool,
-) -> Result<Outcome, BenchError> {
-    let (mut done, total) = (0.0, entrants.len() as f64 * (plan.rounds as f64 + 1.0));
-    let mut go_on = || {
-        let stop = stopped(done / total);
-        done += 1.0;
-        if stop { Err(BenchError::Stopped) } else { deadline.with_grace().require(Duration::ZERO) }
-    };
-
-    let mut contest = Contest::start(entrants, plan.slice, true, &mut go_on)?;
-    contest.run(entrants, plan.rounds, deadline, &mut go_on)?;
-    entrants.iter_mut().try_for_each(|entrant| entrant.work.finish())?;
-    Ok(contest.outcome())
-}
-
-impl Outcome {
-    /// Computes the figures from the slices, given the index of each candidate's reference.
-    fn summarise(&mut self, references: &[Option<usize>]) {
-        let slices: Vec<_> = self.entrants.iter().map(|entrant| entrant.slices.clone()).collect();
-        let first = references.iter().position(Option::is_some);
-
-        for (i, (entrant, reference)) in self.entrants.iter_mut().zip(references).enumerate() {
-            let first = first.filter(|&f| f != i && reference.is_some());
-            entrant.rate = Summary::of(&slices[i].iter().map(Slice::rate).collect::<Vec<_>>());
-            entrant.ratio = reference.and_then(|r| ratio(&slices[i], &slices[r], Slice::speed));
-            entrant.cpu_ratio = reference.and_then(|r| ratio(&slices[i], &slices[r], Slice::cpu_rate));
-            entrant.to_first = first.and_then(|f| ratio(&slices[i], &slices[f], Slice::speed));
-            entrant.latency = Latencies::of(&slices[i]);
-        }
-    }
-}
-
-fn ratio(of: &[Slice], to: &[Slice], rate: impl Fn(&Slice) -> f64) -> Option<Summary> {
-    Summary::of_ratios(of.iter().map(&rate), to.iter().map(&rate))
+    pub(crate) work: Box<dyn Work>,
 }
 
 #[cfg(test)]
@@ -326,6 +213,7 @@ mod tests {
     use std::cell::RefCell;
     use std::rc::Rc;
 
+    use super::state::GoOn;
     use super::*;
 
     struct Fake {
@@ -362,42 +250,48 @@ mod tests {
         (entrants, seen)
     }
 
+    fn run(entrants: &mut [Entrant], rounds: usize, go_on: GoOn<'_>) -> Result<Contest, BenchError> {
+        let mut contest = Contest::start(entrants, Duration::from_millis(1), true, go_on)?;
+        contest.run(entrants, rounds, Deadline::default(), go_on)?;
+        Ok(contest)
+    }
+
     #[test]
     fn rounds_alternate_their_order_after_a_warm_up() {
         let (mut entrants, seen) = contest([5; 3]);
-        let outcome = run(&mut entrants, Plan { rounds: 4, slice: Duration::from_millis(1) }).unwrap();
+        let contest = run(&mut entrants, 4, &mut || Ok(())).unwrap();
         assert_eq!(*seen.borrow(), "rabrabbarabrrba");
-        assert_eq!(outcome.hash, 5);
-        assert!(outcome.entrants.iter().all(|e| e.slices.len() == 4));
+        assert_eq!(contest.hash(), 5);
+        assert!(contest.turns().iter().all(|turns| turns.slices.len() == 4));
     }
 
     #[test]
     fn machine_drift_cancels_out_of_the_ratios() {
         let (mut entrants, _) = contest([5; 3]);
-        let outcome = run(&mut entrants, Plan { rounds: 40, slice: Duration::from_millis(1) }).unwrap();
-        let [r, a, b] = &outcome.entrants[..] else { panic!("expected three candidates") };
-        assert!(r.ratio.is_none() && r.to_first.is_none() && a.to_first.is_none());
-        for (found, expected) in [(a.cpu_ratio, 0.5), (a.ratio, 0.5), (b.ratio, 0.25), (b.to_first, 0.5)] {
-            let found = found.unwrap().median;
+        let contest = run(&mut entrants, 40, &mut || Ok(())).unwrap();
+        let [r, a, b] = contest.turns() else { panic!("expected three candidates") };
+
+        assert!((a.ratio_to(r, Slice::cpu_rate).unwrap().median - 0.5).abs() < 0.01);
+        for (of, to, expected) in [(a, r, 0.5), (b, r, 0.25), (b, a, 0.5)] {
+            let found = of.ratio_to(to, Slice::speed).unwrap().median;
             assert!((found / expected - 1.0).abs() < 0.02, "{found} for {expected}");
         }
-        assert_eq!(a.reference.as_deref(), Some("r"));
     }
 
     #[test]
     fn candidates_with_different_results_are_not_compared() {
         let (mut entrants, seen) = contest([5, 5, 6]);
-        let error = run(&mut entrants, Plan { rounds: 4, slice: Duration::from_millis(1) }).unwrap_err();
-        assert!(matches!(error, BenchError::Wrong { expected: 5, found: 6, .. }), "{error}");
+        let error = run(&mut entrants, 4, &mut || Ok(())).err();
+        assert!(matches!(error, Some(BenchError::Wrong { expected: 5, found: 6, .. })), "{error:?}");
         assert_eq!(*seen.borrow(), "ra");
     }
 
     #[test]
     fn a_contest_ends_before_the_next_slice_when_it_is_stopped() {
         let (mut entrants, seen) = contest([5; 3]);
-        let plan = Plan { rounds: 4, slice: Duration::from_millis(1) };
-        let stopped = run_unless(&mut entrants, plan, Deadline::default(), |_| seen.borrow().len() == 5);
-        assert!(matches!(stopped, Err(BenchError::Stopped)), "{stopped:?}");
+        let mut go_on = || if seen.borrow().len() == 5 { Err(BenchError::Stopped) } else { Ok(()) };
+        let error = run(&mut entrants, 4, &mut go_on).err();
+        assert!(matches!(error, Some(BenchError::Stopped)), "{error:?}");
         assert_eq!(*seen.borrow(), "rabra");
     }
 
@@ -409,22 +303,6 @@ mod tests {
         let one = Latency::of(&mut [Duration::from_micros(7)]).unwrap();
         assert_eq!(one, Latency { p50_us: 7.0, p99_us: 7.0, max_us: 7.0 });
         assert_eq!(Latency::of(&mut []), None);
-    }
-
-    #[test]
-    fn units_that_arrive_at_a_fixed_rate_are_compared_by_latency() {
-        let slice = |p50_us, p99_us, max_us| Slice {
-            units: 10,
-            seconds: 1.0,
-            cpu_seconds: 0.1,
-            latency: Some(Latency { p50_us, p99_us, max_us }),
-        };
-        let (reference, work) =
-            (vec![slice(1.0, 4.0, 9.0); 3], [5.0, 6.0, 90.0].map(|max| slice(2.0, 16.0, max)));
-        assert_eq!(ratio(&work, &reference, Slice::speed).unwrap().median, 0.25);
-        let over = Latencies::of(&work).unwrap();
-        assert_eq!((over.p50_us.median, over.p99_us.median, over.max_us), (2.0, 16.0, 90.0));
-        assert_eq!(Latencies::of(&[Slice { latency: None, ..work[0] }]), None);
     }
 
     #[test]

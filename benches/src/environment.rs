@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::error::BenchError;
 use crate::stats::Summary;
@@ -17,72 +17,69 @@ use crate::stats::Summary;
 pub(crate) const BUSY_USAGE: f64 = 0.3;
 
 /// The environment of a run. Unknown values are `None`.
-#[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
-pub struct Environment {
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Environment {
     /// The processor's name.
-    pub cpu: Option<String>,
+    pub(crate) cpu: Option<String>,
     /// How many cores this process may use.
-    pub cores: usize,
+    pub(crate) cores: usize,
     /// The machine's memory.
-    pub memory: Option<Memory>,
+    pub(crate) memory: Option<Memory>,
     /// The one-minute load average before the run.
-    pub load: Option<f64>,
+    pub(crate) load: Option<f64>,
     /// The fraction of CPU time in use just before the run. Unlike `load`, it ignores a build that has finished.
-    pub cpu_usage: Option<f64>,
+    pub(crate) cpu_usage: Option<f64>,
     /// Whether the CPU time of the kernel's threads can be measured. A container usually hides them.
-    pub sees_kernel_threads: bool,
+    pub(crate) sees_kernel_threads: Option<bool>,
     /// The kernel, by name and release.
-    pub kernel: String,
+    pub(crate) kernel: String,
     /// The directory of the data files.
     #[serde(serialize_with = "lossy")]
-    pub dir: PathBuf,
+    pub(crate) dir: PathBuf,
     /// Its file system's type, mount options, free bytes, and the device's cache.
-    pub mount: Mount,
+    pub(crate) mount: Mount,
     /// The duration of an fdatasync after a 4 KiB append, in microseconds.
-    pub sync_us: Option<Summary>,
+    pub(crate) sync_us: Option<Summary>,
     /// The state in which files are written.
-    pub file_state: &'static str,
+    pub(crate) file_state: String,
     /// The compiler.
-    pub rustc: Option<&'static str>,
+    pub(crate) rustc: Option<String>,
     /// The commit, with a note if there were uncommitted changes.
-    pub commit: Option<&'static str>,
+    pub(crate) commit: Option<String>,
     /// The build profile: `release` or `debug`.
-    pub profile: &'static str,
+    pub(crate) profile: String,
 }
 
 /// Memory, in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct Memory {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Memory {
     /// Total memory.
-    pub total: u64,
+    pub(crate) total: u64,
     /// Free and reclaimable memory, within the limit.
-    pub available: u64,
+    pub(crate) available: u64,
     /// The limit of the process's control groups, if it is below the total.
-    pub limit: Option<u64>,
+    pub(crate) limit: Option<u64>,
 }
 
 /// The file system of a directory.
-#[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
-pub struct Mount {
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Mount {
     /// The type as the mount table names it, or the number that statfs gives.
-    pub kind: String,
+    pub(crate) kind: String,
     /// Where it is mounted.
-    pub point: Option<String>,
+    pub(crate) point: Option<String>,
     /// Mount options.
-    pub options: Option<String>,
+    pub(crate) options: Option<String>,
     /// The options of the file system itself, such as `nobarrier`, without those that name a path, host or user.
-    pub file_system_options: Option<String>,
+    pub(crate) file_system_options: Option<String>,
     /// The device.
-    pub source: Option<String>,
+    pub(crate) source: Option<String>,
     /// Free bytes for this user.
-    pub free: u64,
+    pub(crate) free: u64,
     /// The device's cache mode (`write back`, `write through`), and whether it has forced unit access.
-    pub cache: Option<String>,
+    pub(crate) cache: Option<String>,
     /// Whether the file system has a journal, if it is ext4 and the system shows that.
-    pub has_journal: Option<bool>,
+    pub(crate) has_journal: Option<bool>,
 }
 
 impl Environment {
@@ -90,7 +87,7 @@ impl Environment {
     ///
     /// # Errors
     /// Returns [`BenchError::Io`] if `dir` does not exist or is not writable.
-    pub fn of(dir: &Path) -> Result<Environment, BenchError> {
+    pub(crate) fn of(dir: &Path) -> Result<Environment, BenchError> {
         let dir = dir.canonicalize().map_err(BenchError::io("find", dir))?;
         Ok(Environment {
             cpu: cpu(),
@@ -98,25 +95,29 @@ impl Environment {
             memory: memory(),
             cpu_usage: cpu_usage(),
             load: read("/proc/loadavg").and_then(|text| text.split(' ').next()?.parse().ok()),
-            sees_kernel_threads: crate::usage::sees_kernel_threads(),
+            sees_kernel_threads: Some(crate::usage::sees_kernel_threads()),
             kernel: kernel(),
             mount: Mount::of(&dir)?,
             sync_us: Some(sync_us(&dir)?),
             dir,
-            file_state: "extending: appends make their segments grow",
+            file_state: "extending: appends make their segments grow".to_owned(),
             rustc: known(env!("KSEG_BENCH_RUSTC")),
             commit: known(env!("KSEG_BENCH_COMMIT")),
-            profile: if cfg!(debug_assertions) { "debug" } else { "release" },
+            profile: if cfg!(debug_assertions) { "debug" } else { "release" }.to_owned(),
         })
     }
 
     /// Returns the available memory in bytes, or `u64::MAX` if it is unknown.
-    pub fn memory_available(&self) -> u64 {
+    pub(crate) fn memory_available(&self) -> u64 {
         self.memory.map_or(u64::MAX, |memory| memory.available)
     }
 
+    pub(crate) fn memory_limit(&self) -> Option<u64> {
+        self.memory?.limit
+    }
+
     /// Returns whether a sync stores nothing: the file system is in memory, or syncs return too fast to reach a device.
-    pub fn sync_is_noop(&self) -> bool {
+    pub(crate) fn sync_is_noop(&self) -> bool {
         self.mount.is_in_memory() || self.sync_us.is_some_and(|sync| sync.median < 5.0)
     }
 }
@@ -138,19 +139,12 @@ impl fmt::Display for Environment {
         writeln!(f, "\nkernel      {}", self.kernel)?;
         let dir = kseg_io_backends::internal::escape::escape(self.dir.as_os_str().as_encoded_bytes());
         writeln!(f, "directory   {dir} ({:.1} GiB free)", gib(self.mount.free))?;
-        write!(f, "file system {}", self.mount.kind)?;
-        if self.mount.has_journal == Some(false) {
-            write!(f, " without a journal")?;
-        }
+        write!(f, "file system {}", self.mount.name())?;
         if let (Some(source), Some(point)) = (&self.mount.source, &self.mount.point) {
             write!(f, ", {source} on {point}")?;
         }
-        if let Some(options) = &self.mount.options {
-            write!(f, " ({options}")?;
-            if let Some(more) = self.mount.file_system_options.as_ref().filter(|more| !more.is_empty()) {
-                write!(f, ",{more}")?;
-            }
-            write!(f, ")")?;
+        if let Some(options) = self.mount.options() {
+            write!(f, " ({options})")?;
         }
         if let Some(cache) = &self.mount.cache {
             write!(f, ", device cache: {cache}")?;
@@ -162,8 +156,8 @@ impl fmt::Display for Environment {
             }
         }
         writeln!(f, "\nfile state  {}", self.file_state)?;
-        write!(f, "build       {}, {}", self.rustc.unwrap_or("compiler unknown"), self.profile)?;
-        write!(f, ", commit {}", self.commit.unwrap_or("unknown"))?;
+        write!(f, "build       {}, {}", self.rustc.as_deref().unwrap_or("compiler unknown"), self.profile)?;
+        write!(f, ", commit {}", or(&self.commit))?;
         if self.profile == "debug" {
             write!(f, "\nwarning     debug build; use --release for representative figures")?;
         }
@@ -172,6 +166,29 @@ impl fmt::Display for Environment {
 }
 
 impl Mount {
+    pub(crate) fn is_same_disk(&self, other: &Mount) -> bool {
+        self.name() == other.name() && self.source == other.source && self.cache == other.cache
+    }
+
+    /// Returns the options of the mount and its file system, or `None` for an earlier report, which lacks the latter.
+    pub(crate) fn options(&self) -> Option<String> {
+        let all = format!("{},{}", self.options.as_ref()?, self.file_system_options.as_ref()?);
+        Some(all.trim_end_matches(',').to_owned())
+    }
+
+    /// Returns whether an option keeps syncs from flushing the device's cache.
+    pub(crate) fn skips_flushes(&self) -> bool {
+        let skips = |option: &str| {
+            option == "barrier=0" || option.ends_with("nobarrier") || option.ends_with("volatile")
+        };
+        self.options().is_some_and(|options| options.split(',').any(skips))
+    }
+
+    /// Returns the type of the file system, and says so if it is ext4 without a journal.
+    pub(crate) fn name(&self) -> String {
+        format!("{}{}", self.kind, if self.has_journal == Some(false) { " without a journal" } else { "" })
+    }
+
     pub(crate) fn is_in_memory(&self) -> bool {
         matches!(self.kind.as_str(), "tmpfs" | "ramfs")
     }
@@ -332,8 +349,8 @@ fn read(path: &str) -> Option<String> {
     fs::read_to_string(path).ok()
 }
 
-fn known(text: &'static str) -> Option<&'static str> {
-    (!text.is_empty()).then_some(text)
+fn known(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
 }
 
 #[cfg(test)]

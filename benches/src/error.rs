@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// An error that prevented a measurement or made it invalid.
 #[derive(Debug)]
-#[non_exhaustive]
-pub enum BenchError {
+pub(crate) enum BenchError {
     /// An I/O error in a bare loop, a report or the working directory.
     Io {
         /// The operation, as a verb.
@@ -41,7 +40,6 @@ pub enum BenchError {
     /// The request is invalid, such as an unknown scenario or a value out of range.
     Asked(String),
     /// A segment file that was written or replayed contains a damaged batch.
-    #[non_exhaustive]
     InvalidBatch {
         /// The segment file.
         path: PathBuf,

@@ -250,18 +250,15 @@ pub(crate) fn number(offset: Offset) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
+pub(crate) mod tests {
 
     use kseg_io_backends::BackendSpec;
 
     use super::*;
-    use crate::test_sample::some;
     use crate::test_skip::skip;
-    use crate::{Bench, Plan, RowResult, Scale, named};
 
     /// Returns `std` and every other file backend that is available in `dir`.
-    fn backends(dir: &Path) -> Vec<Arc<dyn Backend>> {
+    pub(crate) fn file_backends(dir: &Path) -> Vec<Arc<dyn Backend>> {
         let mut backends = vec![kseg_io_backends::open("std").unwrap()];
         for name in ["uring", "std+direct", "uring+direct"] {
             match name.parse::<BackendSpec>().unwrap().open_in(dir) {
@@ -275,7 +272,7 @@ mod tests {
     #[test]
     fn drain_writes_queued_appends_to_the_file() {
         let dir = tempfile::tempdir().unwrap();
-        for backend in backends(dir.path()) {
+        for backend in file_backends(dir.path()) {
             let scratch = ScratchDir::new(&backend, dir.path()).unwrap();
             let log = open(&backend, &scratch.join("t-0"), LogConfig::default()).unwrap();
             let batch = Supply::new(1 << 10, 100).unwrap().one();
@@ -283,20 +280,6 @@ mod tests {
             drain(&*last_appender(&log).unwrap().unwrap()).unwrap();
             let written = fs::read(segment_file(&scratch.join("t-0"), 0, "log")).unwrap();
             assert_eq!(written[16..], batch[16..], "{}", backend.name());
-        }
-    }
-
-    #[test]
-    fn scenarios_run_on_all_file_backends_and_remove_their_files() {
-        let dir = tempfile::tempdir().unwrap();
-        let scale = Scale { log_bytes: 4 << 20, many: 5, ..Scale::TINY };
-        let mut bench = Bench::new(backends(dir.path()), dir.path(), scale, u64::MAX).unwrap();
-        for scenario in
-            some(1, named("clean,recover,many-partitions*,many-segments*,batch-writer-100b").unwrap())
-        {
-            let row = bench.run(&scenario, Plan { rounds: 2, slice: Duration::from_millis(1) });
-            assert!(matches!(row.result, RowResult::Measured(_)), "{}: {:?}", scenario.name, row.result);
-            assert_eq!(fs::read_dir(bench.dir()).unwrap().count(), 0, "{}", scenario.name);
         }
     }
 }

@@ -9,8 +9,7 @@ use crate::error::BenchError;
 
 /// The storage medium of a backend, which determines its bare loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums, reason = "bytes are in a file or in memory")]
-pub enum Medium {
+pub(crate) enum Medium {
     /// Operating system files.
     File,
     /// The process's memory.
@@ -26,7 +25,7 @@ impl Medium {
     }
 
     /// Detects the medium by creating a temporary file in `dir`, and checking whether the operating system has it.
-    pub fn of(backend: &Arc<dyn Backend>, dir: &Path) -> Result<Medium, BenchError> {
+    pub(crate) fn of(backend: &Arc<dyn Backend>, dir: &Path) -> Result<Medium, BenchError> {
         let path = dir.join("medium-probe");
         backend.names().create_dir_all(dir)?;
         let file = backend.open(&path, OpenHow::Create)?;

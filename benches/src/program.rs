@@ -16,6 +16,7 @@ mod field;
 mod figures;
 mod html;
 mod interfaces;
+mod json_report;
 mod markdown;
 mod measure;
 mod model;
@@ -34,6 +35,8 @@ mod stream_rate;
 mod summary;
 mod table;
 mod terminal;
+#[cfg(test)]
+mod tests;
 mod time_series;
 mod trade_offs;
 mod trial;
@@ -98,7 +101,7 @@ pub fn main_with(
 
 fn run(args: &Args, arguments: &[OsString], custom: Vec<Arc<dyn Backend>>) -> Result<ExitCode> {
     if args.list {
-        for scenario in crate::all() {
+        for scenario in crate::scenarios::all() {
             let mark = if scenario.by_default { "" } else { " (on request)" };
             let note = if scenario.has_scaled_stream { "; the stream is scaled to the disk" } else { "" };
             terminal::write_stdout(&format!("{}{mark}\n    {}{note}\n", scenario.name, scenario.about))?;

@@ -1,6 +1,5 @@
 //! Named workloads and their categories.
 
-use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -22,15 +21,15 @@ const SYNCS_PER_SLICE: u32 = 20;
 pub(crate) const SYNCS_PER_ROLL: u32 = 40;
 
 /// A named workload that creates a candidate for each backend and for each reference.
-pub struct Scenario {
+pub(crate) struct Scenario {
     /// The name that `--scenarios` takes.
-    pub name: String,
+    pub(crate) name: String,
     /// A one-line description.
-    pub about: String,
+    pub(crate) about: String,
     /// The unit of its rates.
-    pub unit: Unit,
+    pub(crate) unit: Unit,
     /// Whether the default run includes it.
-    pub by_default: bool,
+    pub(crate) by_default: bool,
     title: Option<String>,
     /// Whether the title names the arrival rate.
     pub(crate) is_titled_by_rate: bool,
@@ -57,8 +56,7 @@ pub struct Scenario {
 /// The kind of a scenario, which determines whether it can rank backends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
-pub enum Category {
+pub(crate) enum Category {
     /// Appends that are timed without a sync. Backends differ in durability, so they cannot be ranked.
     Burst,
     /// Throughput with the final sync included.
@@ -82,12 +80,6 @@ pub enum Category {
 type FromBench<T> = Box<dyn Fn(&Bench) -> T>;
 type Estimate = Box<dyn Fn(&Bench, Plan) -> u64>;
 type Make = Box<dyn Fn(&mut Bench) -> Result<Vec<Entrant>, BenchError>>;
-
-impl fmt::Debug for Scenario {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Scenario").field("name", &self.name).field("unit", &self.unit).finish_non_exhaustive()
-    }
-}
 
 impl Scenario {
     pub(crate) fn new(
@@ -118,12 +110,12 @@ impl Scenario {
     }
 
     /// Returns a short label for tables and charts.
-    pub fn title(&self) -> &str {
+    pub(crate) fn title(&self) -> &str {
         self.title.as_deref().unwrap_or(&self.name)
     }
 
     /// Returns the kind of the scenario.
-    pub fn category(&self) -> Category {
+    pub(crate) fn category(&self) -> Category {
         self.category
     }
 
@@ -148,7 +140,7 @@ impl Scenario {
     }
 
     /// Returns the description of the scenario as `bench` runs it, which may be at another arrival rate.
-    pub fn describe(&self, bench: &Bench) -> String {
+    pub(crate) fn describe(&self, bench: &Bench) -> String {
         self.describe.as_ref().map_or_else(|| self.about.clone(), |describe| describe(bench))
     }
 
@@ -166,7 +158,7 @@ impl Scenario {
     }
 
     /// Returns the rounds and slice length that the scenario uses when `bench` runs it with `plan`.
-    pub fn plan(&self, bench: &Bench, plan: Plan) -> Plan {
+    pub(crate) fn plan(&self, bench: &Bench, plan: Plan) -> Plan {
         let min_slice = if bench.scale() == Scale::TINY { Duration::ZERO } else { self.min_slice };
         let plan = Plan { slice: plan.slice.max(min_slice), ..plan };
         match bench.soak() {

@@ -17,81 +17,78 @@ const MIN_DIRTY_TREND: f64 = 32e6;
 const MAX_LATENCY_RATIO: f64 = 1.5;
 
 /// The measurements of a consumer that reads near the oldest retained data. They exclude the ramp.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
-pub struct LaggingConsumer {
+pub(crate) struct LaggingConsumer {
     /// The records that it verified per second. This is the producer's rate if it keeps up.
-    pub records_per_second: f64,
+    pub(crate) records_per_second: f64,
     /// Its mean distance from the ends of the logs, summed over all partitions.
-    pub lag_bytes: f64,
+    pub(crate) lag_bytes: f64,
     /// The bytes that its fetches read from a device, per byte that it received.
-    pub device_reads_per_byte: Option<f64>,
+    pub(crate) device_reads_per_byte: Option<f64>,
     /// The records that retention deleted before it had read them.
-    pub skipped_records: u64,
+    pub(crate) skipped_records: u64,
 }
 
 /// One continuous run of one candidate. Times are in seconds from its start.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
-pub struct Series {
+pub(crate) struct Series {
     /// The length of the start that is excluded from comparisons.
-    pub ramp_seconds: f64,
+    pub(crate) ramp_seconds: f64,
     /// Measurements at equal intervals, including the ramp.
-    pub points: Vec<Point>,
+    pub(crate) points: Vec<Point>,
     /// The times at which a partition started a new segment. With many partitions, they are noticed in turn.
-    pub rolls: Vec<f64>,
+    pub(crate) rolls: Vec<f64>,
     /// The times at which retention or compaction removed segments of a partition.
-    pub deletions: Vec<f64>,
+    pub(crate) deletions: Vec<f64>,
     /// The number of records that compaction removed.
-    pub compacted_records: u64,
+    pub(crate) compacted_records: u64,
     /// The measured writers' throughput over the whole run, including the ramp and the final sync.
-    pub bytes_per_second: f64,
+    pub(crate) bytes_per_second: f64,
     /// The throughput of the other writers as a fraction of their specified rate, if there are any.
-    pub neighbour_share: Option<f64>,
+    pub(crate) neighbour_share: Option<f64>,
     /// The 99th percentile of all appends after the ramp, in microseconds.
-    pub p99_us: f64,
+    pub(crate) p99_us: f64,
     /// The longest append after the ramp, in microseconds.
-    pub max_us: f64,
+    pub(crate) max_us: f64,
     /// The 99th percentile of the time from an append until a tailing consumer has it, if there is one.
-    pub delivery_p99_us: Option<f64>,
+    pub(crate) delivery_p99_us: Option<f64>,
     /// The consumer that reads near the oldest retained data, if there is one.
-    pub lagging_consumer: Option<LaggingConsumer>,
+    pub(crate) lagging_consumer: Option<LaggingConsumer>,
 }
 
 /// The measurements of one interval of a [`Series`]. An append belongs to the interval in which it completed.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
-pub struct Point {
+pub(crate) struct Point {
     /// The end of the interval.
-    pub seconds: f64,
+    pub(crate) seconds: f64,
     /// The throughput of the measured writers.
-    pub bytes_per_second: f64,
+    pub(crate) bytes_per_second: f64,
     /// The throughput of the other writers.
-    pub neighbour_bytes_per_second: f64,
+    pub(crate) neighbour_bytes_per_second: f64,
     /// The median latency in microseconds, or `None` if no append completed.
-    pub p50_us: Option<f64>,
+    pub(crate) p50_us: Option<f64>,
     /// The 99th percentile of the latency.
-    pub p99_us: Option<f64>,
+    pub(crate) p99_us: Option<f64>,
     /// The highest latency.
-    pub max_us: Option<f64>,
+    pub(crate) max_us: Option<f64>,
     /// The CPU time of the process per second.
-    pub cpu_cores: f64,
+    pub(crate) cpu_cores: f64,
     /// The machine's page cache that is dirty or under writeback.
-    pub dirty_bytes: Option<u64>,
+    pub(crate) dirty_bytes: Option<u64>,
     /// The resident anonymous memory of the process.
-    pub memory_bytes: Option<u64>,
+    pub(crate) memory_bytes: Option<u64>,
     /// The number of file descriptors of the process.
-    pub open_files: Option<u64>,
+    pub(crate) open_files: Option<u64>,
 }
 
 impl Series {
     /// Returns the quantities that still drift after the ramp. The run reached a steady state if there are none.
     ///
     /// Returns `None` if there are too few points to judge.
-    pub fn drifting(&self) -> Option<Vec<&'static str>> {
+    pub(crate) fn drifting(&self) -> Option<Vec<&'static str>> {
         let points: Vec<_> = self.points.iter().filter(|point| point.seconds > self.ramp_seconds).collect();
         if points.len() < MIN_POINTS {
             return None;

@@ -10,28 +10,28 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// The minimum confidence of the interval from [`Summary::of`].
-pub const CONFIDENCE: f64 = 0.95;
+pub(crate) const CONFIDENCE: f64 = 0.95;
 
 /// The median of some values and an interval around it.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Summary {
+pub(crate) struct Summary {
     /// How many values there were.
-    pub count: usize,
+    pub(crate) count: usize,
     /// The median. For an even count, the mean of the two middle values.
-    pub median: f64,
+    pub(crate) median: f64,
     /// The interval, or `None` where there are too few values for [`CONFIDENCE`] (fewer than six).
-    pub interval: Option<Interval>,
+    pub(crate) interval: Option<Interval>,
 }
 
 /// A confidence interval for a median.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Interval {
+pub(crate) struct Interval {
     /// The lower bound.
-    pub low: f64,
+    pub(crate) low: f64,
     /// The upper bound.
-    pub high: f64,
+    pub(crate) high: f64,
     /// The actual confidence, at least [`CONFIDENCE`].
-    pub confidence: f64,
+    pub(crate) confidence: f64,
 }
 
 impl Summary {
@@ -39,7 +39,7 @@ impl Summary {
     ///
     /// The result is always finite. A ratio to a slice without progress is infinite: it keeps its rank, but gives no bound and no
     /// median. An undefined value, such as the ratio of two such slices, is left out.
-    pub fn of(values: &[f64]) -> Option<Summary> {
+    pub(crate) fn of(values: &[f64]) -> Option<Summary> {
         let mut sorted = values.to_vec();
         sorted.retain(|value| !value.is_nan());
         sorted.sort_by(f64::total_cmp);
@@ -57,7 +57,7 @@ impl Summary {
     }
 
     /// Summarises the ratios of two sequences of measurements, paired by round.
-    pub fn of_ratios(
+    pub(crate) fn of_ratios(
         of: impl IntoIterator<Item = f64>,
         to: impl IntoIterator<Item = f64>,
     ) -> Option<Summary> {
@@ -65,7 +65,7 @@ impl Summary {
     }
 
     /// Compares the interval with `goal`, a minimum ratio.
-    pub fn against(&self, goal: f64) -> Verdict {
+    pub(crate) fn against(&self, goal: f64) -> Verdict {
         match self.interval {
             Some(interval) if interval.high < goal => Verdict::Missed,
             Some(interval) if interval.low >= goal => Verdict::Met,
@@ -87,8 +87,7 @@ impl fmt::Display for Summary {
 /// The result of comparing a [`Summary`] with a goal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[allow(clippy::exhaustive_enums, reason = "an interval lies above, below, or across")]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// The whole interval is at or above the goal.
     Met,
     /// The whole interval is below the goal.

@@ -2,7 +2,6 @@
 
 #[path = "../../benches/src/rounds.rs"]
 mod rounds;
-#[allow(unreachable_pub, reason = "kseg-bench exports these items")]
 #[path = "../../benches/src/stats.rs"]
 mod stats;
 

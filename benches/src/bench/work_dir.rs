@@ -66,3 +66,20 @@ impl Drop for WorkDir {
 fn try_lock(file: &File) -> bool {
     flock(file, FlockOperation::NonBlockingLockExclusive).is_ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_directories_of_live_runs_are_not_abandoned() {
+        let parent = tempfile::tempdir().unwrap();
+        // These share a process id, as runs in containers do.
+        let live = [(); 2].map(|()| WorkDir::create(parent.path()).unwrap());
+
+        WorkDir::remove_abandoned(parent.path());
+
+        assert_ne!(live[0].path(), live[1].path());
+        assert!(live.iter().all(|dir| dir.path().is_dir()));
+    }
+}

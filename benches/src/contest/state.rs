@@ -3,15 +3,35 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use super::{Deadline, Entrant, Measured, Outcome, Slice};
-use crate::details::Details;
+use super::{Deadline, Entrant, Slice};
 use crate::error::{BenchError, expect};
+use crate::recorder::Recorder;
 use crate::rounds;
+use crate::stats::Summary;
 
 const WARM_UP_MAX: Duration = Duration::from_millis(100);
 
 /// A callback before each slice. Its error ends the rounds.
 pub(crate) type GoOn<'a> = &'a mut dyn FnMut() -> Result<(), BenchError>;
+
+/// The finished turns of one candidate.
+#[derive(Default)]
+pub(crate) struct Turns {
+    pub(crate) name: String,
+    /// The index of its reference among the candidates.
+    pub(crate) reference: Option<usize>,
+    pub(crate) goal: Option<f64>,
+    /// The slices, round by round.
+    pub(crate) slices: Vec<Slice>,
+    pub(crate) samples: Recorder,
+}
+
+impl Turns {
+    /// Summarises the ratios of a `figure` to that of `other` in the same round.
+    pub(crate) fn ratio_to(&self, other: &Turns, figure: fn(&Slice) -> f64) -> Option<Summary> {
+        Summary::of_ratios(self.slices.iter().map(figure), other.slices.iter().map(figure))
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct Contest {
@@ -20,11 +40,9 @@ pub(crate) struct Contest {
     rounds: usize,
     /// The mean time of a turn in the latest round, including its set-up.
     turn_time: Cell<Duration>,
-    measured: Vec<Measured>,
+    turns: Vec<Turns>,
     /// The turns of the current round, with the index of each candidate.
     unfinished: Vec<(usize, Vec<Slice>)>,
-    references: Vec<Option<usize>>,
-    details: Vec<Option<Details>>,
 }
 
 impl Contest {
@@ -45,24 +63,16 @@ impl Contest {
             if warms_up {
                 entrant.work.slice(slice.min(WARM_UP_MAX))?;
             }
-            // Discards the details of the warm-up.
-            entrant.work.take_details();
-        }
+            // Discards the samples of the warm-up.
+            entrant.work.take_samples();
 
-        for entrant in entrants.iter() {
-            contest.measured.push(Measured {
-                name: entrant.name.clone(),
-                reference: entrant.reference.map(|index| entrants[index].name.clone()),
-                goal: entrant.goal,
-                rate: None,
-                ratio: None,
-                cpu_ratio: None,
-                to_first: None,
-                latency: None,
-                slices: Vec::new(),
+            let Entrant { name, reference, goal, .. } = entrant;
+            contest.turns.push(Turns {
+                name: name.clone(),
+                reference: *reference,
+                goal: *goal,
+                ..Turns::default()
             });
-            contest.references.push(entrant.reference);
-            contest.details.push(None);
         }
         Ok(contest)
     }
@@ -94,7 +104,7 @@ impl Contest {
 
             if unfinished.len() == count {
                 for (index, slices) in unfinished.drain(..) {
-                    self.measured[index].slices.extend(slices);
+                    self.turns[index].slices.extend(slices);
                 }
                 self.rounds += 1;
                 self.turn_time.set(round_start.elapsed() / count as u32);
@@ -107,7 +117,7 @@ impl Contest {
 
     /// Gives one candidate a turn outside the rounds.
     pub(crate) fn repeat(&mut self, entrants: &mut [Entrant], index: usize) -> Result<(), BenchError> {
-        self.measured[index].slices.extend(entrants[index].work.windows(self.slice)?);
+        self.turns[index].slices.extend(entrants[index].work.windows(self.slice)?);
         Ok(())
     }
 
@@ -119,20 +129,16 @@ impl Contest {
     pub(crate) fn keep_first_turns(&mut self) {
         if self.rounds == 0 && !self.unfinished.is_empty() {
             for (index, slices) in self.unfinished.drain(..) {
-                self.measured[index].slices = slices;
+                self.turns[index].slices = slices;
             }
             self.rounds = 1;
         }
     }
 
-    /// Adds the candidates' details since the last call to [`details`](Self::details).
-    pub(crate) fn collect_details(&mut self, entrants: &mut [Entrant]) {
-        for (all, entrant) in self.details.iter_mut().zip(entrants) {
-            match (all.as_mut(), entrant.work.take_details()) {
-                (Some(all), Some(later)) => all.extend(later),
-                (None, first) => *all = first,
-                (Some(_), None) => {}
-            }
+    /// Adds the samples that the candidates have recorded since the last call.
+    pub(crate) fn collect_samples(&mut self, entrants: &mut [Entrant]) {
+        for (turns, entrant) in self.turns.iter_mut().zip(entrants) {
+            turns.samples.extend(entrant.work.take_samples());
         }
     }
 
@@ -140,13 +146,12 @@ impl Contest {
         self.rounds
     }
 
-    pub(crate) fn details(&self) -> &[Option<Details>] {
-        &self.details
+    /// Returns the hash of the result on which all candidates have agreed.
+    pub(crate) fn hash(&self) -> u64 {
+        self.hash.unwrap_or_default()
     }
 
-    pub(crate) fn outcome(&self) -> Outcome {
-        let mut outcome = Outcome { hash: self.hash.unwrap_or_default(), entrants: self.measured.clone() };
-        outcome.summarise(&self.references);
-        outcome
+    pub(crate) fn turns(&self) -> &[Turns] {
+        &self.turns
     }
 }

@@ -3,14 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::{Plan, SyncPolicy, Workload};
 use clap::Parser;
 use kseg_format::Codec;
 use kseg_io_backends::internal::units::{parse_duration, parse_size};
 
 use crate::bench::check_rate;
+use crate::contest::Plan;
 use crate::program::Result;
 use crate::program::quantity::{Rate, count, mib_per_second, percent, rate, seconds, whole_rate};
+use crate::workload::{SyncPolicy, Workload};
 
 const DEFAULT: Plan = Plan { rounds: 12, slice: Duration::from_millis(50) };
 const QUICK: Plan = Plan { rounds: 6, slice: Duration::from_millis(15) };

@@ -2,11 +2,11 @@
 
 use serde::Serialize;
 
-use crate::Summary;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::rule::{Estimate, MARGIN, Standing};
 use crate::program::table::Table;
 use crate::program::units::{self, Unit};
+use crate::stats::Summary;
 
 /// The changes since a baseline. This is the field `baseline` of `report.json`.
 #[derive(Default, Serialize)]

@@ -12,7 +12,8 @@ pub(crate) use self::report::{TITLE, chart, section, table};
 use crate::program::Result;
 use crate::program::charts;
 use crate::program::model::{Axis, Candidate, Run, Scenario, Sweep};
-use crate::{Summary, SyncPolicy, Workload};
+use crate::stats::Summary;
+use crate::workload::{SyncPolicy, Workload};
 
 /// The growth of the delay that counts as a backlog, as a share of the time.
 const GROWTH_MAX: f64 = 0.02;
@@ -66,7 +67,7 @@ pub(crate) struct Point {
 pub(crate) fn scenarios(
     workload: &Workload,
     mut rates: Vec<usize>,
-) -> Result<Vec<(crate::Scenario, Option<Sweep>)>> {
+) -> Result<Vec<(crate::scenario::Scenario, Option<Sweep>)>> {
     if matches!(workload.sync, SyncPolicy::Never | SyncPolicy::AtEnd) {
         let remedy = "use --sync always, a batch count (100) or an interval (10ms)";
         let sync = workload.sync;
@@ -139,7 +140,7 @@ impl Point {
             completed.map(|completed| completed.median / rate as f64).filter(|share| share.is_finite());
 
         let delay_growth = candidate.and_then(|one| Some(one.details.delay_growth?.median));
-        let slice = scenario.plan.as_ref().unwrap_or(&run.plan).slice;
+        let slice = scenario.plan.unwrap_or(run.plan).slice.as_secs_f64();
         let two_syncs = run.environment.sync_us.map_or(0.0, |us| 2.0 * us.median / 1e6);
         let needed = match delay_growth {
             Some(growth) if growth > GROWTH_MAX => 1.0 - GROWTH_MAX,

@@ -4,6 +4,7 @@ use kseg_io_backends::{BackendSpec, Cache};
 
 use crate::mapped::maps_files;
 use crate::program::model::{Candidate, Run, Scenario};
+use crate::scenario::Category;
 
 pub(crate) const SHARED_SYNCS: &str =
     "The batches that queue during a sync share one sync, as in a group commit.";
@@ -46,7 +47,7 @@ pub(crate) fn notes(run: &Run) -> Vec<String> {
 
 /// Returns whether the reads of a custom workload were cached, or `None` without such reads.
 pub(crate) fn read_cache(run: &Run) -> Option<String> {
-    let custom = run.measured().filter(|scenario| scenario.category() != crate::Category::Concurrent);
+    let custom = run.measured().filter(|scenario| scenario.category() != Category::Concurrent);
     let has_reads =
         custom.flat_map(Scenario::backends).any(|one| !one.details.read_latency_percentiles_us.is_empty());
     let note = if run.evicts {

@@ -1,6 +1,5 @@
 //! SVG charts. The background is transparent, and the colours suit light and dark pages.
 
-use crate::{Category, Summary};
 use plotters::coord::Shift;
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
@@ -8,6 +7,8 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 use crate::program::Result;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::units::Unit;
+use crate::scenario::Category;
+use crate::stats::Summary;
 
 pub(crate) type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 

@@ -1,6 +1,5 @@
 //! The table that has a row for each workload and a column for each backend, with its legend.
 
-use crate::Category;
 use crate::program::figures::{self, Figure};
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::preflight::ZEROED;
@@ -8,6 +7,7 @@ use crate::program::summary::GROUPS;
 use crate::program::table::{Table, Tone};
 use crate::program::units::Unit;
 use crate::program::verdict;
+use crate::scenario::Category;
 
 /// A kind of program. The table and the advice group the workloads by it.
 #[derive(Clone, Copy, PartialEq)]

@@ -1,6 +1,5 @@
 //! The CSV report: one record per scenario, candidate and metric, and one per metric and point of a time series.
 
-use crate::{Category, Series, Summary};
 use serde::Serialize;
 
 use crate::program::Result;
@@ -9,6 +8,9 @@ use crate::program::capacity::Capacity;
 use crate::program::model::Run;
 use crate::program::units::Unit;
 use crate::program::verdict::{self, RowResult};
+use crate::scenario::Category;
+use crate::series::Series;
+use crate::stats::Summary;
 
 #[derive(Clone, Default, Serialize)]
 struct Record {

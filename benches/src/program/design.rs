@@ -7,7 +7,7 @@ use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::table::Table;
 use crate::program::units::{self, Unit};
 use crate::program::{Result, charts, html as page};
-use crate::{Interval, Summary};
+use crate::stats::{Interval, Summary};
 
 pub(crate) const TITLE: &str = "Why is Kafka's design fast here?";
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::units::Unit;
+use crate::scenario::Category;
 
 /// The share of a slice for which the median append must wait before its backend counts as overloaded.
 const OVERLOAD_SHARE: f64 = 0.2;
@@ -26,7 +27,7 @@ pub(crate) fn of(run: &Run) -> Vec<String> {
     let rows = || run.measured().filter(|scenario| scenario.sweep.is_none());
     for name in run.selected_backends() {
         let lacks_it = |scenario: &&Scenario| {
-            scenario.category() != crate::Category::Other && scenario.backends().all(|one| one.name != name)
+            scenario.category() != Category::Other && scenario.backends().all(|one| one.name != name)
         };
         let titles = Vec::from_iter(rows().filter(lacks_it).map(Scenario::title));
         if !titles.is_empty() {
@@ -35,7 +36,7 @@ pub(crate) fn of(run: &Run) -> Vec<String> {
     }
 
     for scenario in rows().filter(|scenario| scenario.unit == Unit::Arrivals) {
-        let slice = scenario.plan.as_ref().unwrap_or(&run.plan).slice;
+        let slice = scenario.plan.unwrap_or(run.plan).slice.as_secs_f64();
         let overloaded = scenario.candidates().iter().filter(|one| is_overloaded(one, slice));
         let names = Vec::from_iter(overloaded.map(|one| &*one.column));
         if !names.is_empty() {

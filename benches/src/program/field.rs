@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
-use crate::Summary;
 use crate::program::rule::{Estimate, MIN_ROUNDS, Standing};
+use crate::stats::Summary;
 
 /// The share of a stream that a candidate must write for its latency to count.
 pub(crate) const KEPT_UP: f64 = 0.95;

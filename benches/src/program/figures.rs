@@ -2,10 +2,12 @@
 
 use indicatif::HumanBytes;
 
+use crate::contest::Unit;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::table::Table;
 use crate::program::units::{self, latency};
-use crate::{Series, Summary, Unit};
+use crate::series::Series;
+use crate::stats::Summary;
 
 /// A title, and the function that formats the figure if the candidate has it.
 pub(crate) type Figure = (&'static str, fn(&Scenario, &Candidate) -> Option<String>);

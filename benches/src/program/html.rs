@@ -1,6 +1,5 @@
 //! The HTML report: one offline file without scripts. `maud` escapes the text, and `plotters` the chart labels.
 
-use crate::{Category, Summary};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::program::baseline::Changes;
@@ -14,6 +13,8 @@ use crate::program::verdict::{self, Ranking};
 use crate::program::{
     Result, capacity, charts, design, figures, interfaces, store_targets, summary, time_series,
 };
+use crate::scenario::Category;
+use crate::stats::Summary;
 
 pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
     let machine = &run.environment;
@@ -63,7 +64,7 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
                 (sweep(run, Axis::ReadsInFlight, "Cold reads by number of reads in flight")?)
                 h2 { "Environment" }
                 dl.card {
-                    dt { "Directory" } dd { (machine.dir) }
+                    dt { "Directory" } dd { (machine.dir.display()) }
                     @for (name, value) in summary::setup(run, run.arguments.as_deref()) { dt { (name) } dd { (value) } }
                 }
             } }

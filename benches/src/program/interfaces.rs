@@ -5,12 +5,12 @@
 use kseg_io_backends::{BackendSpec, Cache, Engine};
 use serde::Serialize;
 
-use crate::Summary;
 use crate::program::model::{Candidate, Run};
 use crate::program::rule::Standing;
 use crate::program::table::Table;
 use crate::program::verdict::Ranking;
 use crate::program::{comparison, units};
+use crate::stats::Summary;
 
 pub(crate) const BARE_TITLE: &str = "The bare loop on each interface";
 

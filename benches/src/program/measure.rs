@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Bench, Environment, Medium, Plan, Report, RowResult, Scale, Scenario, SyncPolicy, Unit};
 use kseg_io_backends::Backend;
-use serde_json::json;
 
-use crate::bench::WorkDir;
-use crate::contest::Deadline;
+use crate::bench::{Bench, Scale, WorkDir};
+use crate::contest::{Deadline, Plan, Unit};
+use crate::environment::Environment;
+use crate::medium::Medium;
 use crate::program::args::{Args, default_dir};
 use crate::program::model::{METHOD, Run};
 use crate::program::progress::{Progress, label};
@@ -19,6 +19,8 @@ use crate::program::race::{Entry, Race, to_run};
 use crate::program::signals::Stop;
 use crate::program::trade_offs::Properties;
 use crate::program::{Result, preflight, selection, stream_rate, terminal};
+use crate::scenario::Scenario;
+use crate::workload::SyncPolicy;
 
 /// The share of a time limit that is planned for measuring. The rest is for a late round, the clean-up and the reports.
 const MEASURING_SHARE: f64 = 0.97;
@@ -115,36 +117,42 @@ pub(crate) fn run(
     }
     terminal::print("\n")?;
 
-    let report = Report { environment, plan, tiny: args.tiny, scenarios: Vec::new() };
-    let arguments: Vec<_> =
-        arguments.iter().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
-    let mut json = serde_json::to_value(&report)?;
-    json["method"] = json!(METHOD);
-    json["arguments"] = json!(arguments);
-    json["arrival_rate"] = json!(rate);
-    json["stream_mib_per_second"] = json!(has_stream.then_some(bench.stream_rate));
-    json["soak"] = json!(args.soak.is_some());
-    json["evicts"] = json!(args.workload().is_some_and(|workload| workload.evicts));
     let is_durable = args.workload().is_some_and(|workload| workload.sync == SyncPolicy::EveryAppend);
-    json["shares_syncs"] = json!(is_durable && (rate.is_some() || !args.rates.is_empty()));
-    json["store_default"] = json!(preflight::store_default()?.to_string());
-    json["unavailable"] = json!(backends.unavailable);
-    json["in_memory"] = json!(in_memory);
-    json["properties"] = json!(properties(&bench));
-    json["sync_is_noop"] = json!(report.environment.sync_is_noop());
+    let mut header = Run {
+        sync_is_noop: environment.sync_is_noop(),
+        environment,
+        plan,
+        tiny: args.tiny,
+        scenarios: Vec::new(),
+        method: Some(METHOD),
+        arguments: Some(arguments.iter().skip(1).map(|word| word.to_string_lossy().into_owned()).collect()),
+        arrival_rate: rate,
+        stream_mib_per_second: has_stream.then_some(bench.stream_rate),
+        unavailable: backends.unavailable,
+        in_memory,
+        properties: properties(&bench),
+        interrupted: false,
+        soak: args.soak.is_some(),
+        evicts: args.workload().is_some_and(|workload| workload.evicts),
+        shares_syncs: is_durable && (rate.is_some() || !args.rates.is_empty()),
+        store_default: Some(preflight::store_default()?.to_string()),
+        baseline: None,
+        shows_targets: false,
+        is_verbose: false,
+    };
 
     let entries = scenarios.into_iter().zip(plans).zip(sweeps);
     let entries = Vec::from_iter(entries.map(|((scenario, plan), sweep)| Entry { scenario, plan, sweep }));
     let is_adaptive = args.rounds.is_none() && args.soak.is_none();
     let extra_time = is_adaptive.then(|| args.usual_time() / 4);
     let progress = Progress::new(&entries, bench.deadline)?;
-    let trials = Race { bench: &mut bench, header: &json, extra_time, progress }.run(&entries)?;
+    let trials = Race { bench: &mut bench, header: &header, extra_time, progress }.run(&entries)?;
     let is_complete = trials.len() == count;
 
-    json["interrupted"] = json!(stop.signal().is_some() || !is_complete);
-    let has_failed = trials.iter().any(|trial| matches!(trial.row().result, RowResult::Failed(_)));
-    let is_all_skipped =
-        is_complete && trials.iter().all(|trial| matches!(trial.row().result, RowResult::Skipped(_)));
+    header.interrupted = stop.signal().is_some() || !is_complete;
+    let run = to_run(&header, &trials)?;
+    let has_failed = run.scenarios.iter().any(|row| row.failed.is_some());
+    let is_all_skipped = is_complete && run.scenarios.iter().all(|row| row.skipped.is_some());
     if is_all_skipped {
         terminal::log("kseg-bench: nothing was measured, because every scenario was skipped");
     }
@@ -153,14 +161,14 @@ pub(crate) fn run(
         None if has_failed || is_all_skipped => ExitCode::FAILURE,
         None => ExitCode::SUCCESS,
     };
-    Ok((to_run(json, &trials)?, code))
+    Ok((run, code))
 }
 
 /// Returns the properties of each backend by its name. The scenarios report a backend that fails.
-fn properties(bench: &Bench) -> BTreeMap<&str, Properties> {
+fn properties(bench: &Bench) -> BTreeMap<String, Properties> {
     let probed =
         bench.backends().iter().map(|backend| (backend.name(), Properties::probe(backend, bench.dir())));
-    probed.filter_map(|(name, properties)| Some((name, properties.ok()?))).collect()
+    probed.filter_map(|(name, properties)| Some((name.to_owned(), properties.ok()?))).collect()
 }
 
 /// Sets the rate of the scaled streams, and returns the reason for it.

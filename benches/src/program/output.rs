@@ -5,22 +5,17 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
-
 use crate::program::args::{Args, default_dir};
 use crate::program::baseline::Changes;
-use crate::program::capacity::Capacity;
 use crate::program::model::Run;
-use crate::program::recommendation::Recommendation;
-use crate::program::verdict::{self, Ranking, RowResult};
 use crate::program::{
-    Result, capacity, charts, csv_report, design, html, interfaces, markdown, terminal, time_series,
+    Result, capacity, charts, csv_report, design, html, json_report, markdown, terminal, time_series,
 };
 
 /// A file name and the function that renders it from a run and its changes since the baseline. An empty file is skipped.
 type Format = (&'static str, fn(&Run, Option<&Changes>) -> Result<String>);
 
-const JSON: Format = ("report.json", to_json);
+const JSON: Format = ("report.json", json_report::render);
 const CSV: Format = ("report.csv", csv_report::render);
 const HTML: Format = ("report.html", html::render);
 const FIGURES: Format = ("figures.md", |run, _| Ok(markdown::render(run)));
@@ -65,7 +60,7 @@ impl Output {
     /// Writes the JSON report to standard output, if that was requested.
     pub(crate) fn print_json(&self, run: &Run, changes: Option<&Changes>) -> Result<()> {
         if self.prints_json {
-            terminal::write_stdout(&to_json(run, changes)?)?;
+            terminal::write_stdout(&json_report::render(run, changes)?)?;
         }
         Ok(())
     }
@@ -75,7 +70,7 @@ impl Output {
         let mut written = Vec::new();
         if let Some(path) = &self.json {
             // Written in place, because it may be a pipe or a device.
-            fs::write(path, to_json(run, changes)?).map_err(failed(path))?;
+            fs::write(path, json_report::render(run, changes)?).map_err(failed(path))?;
             written.push(path.clone());
         }
         if run.scenarios.iter().any(|scenario| !scenario.candidates().is_empty()) {
@@ -135,35 +130,4 @@ fn check_file(path: &Path) -> io::Result<()> {
 
 fn failed(path: &Path) -> impl FnOnce(io::Error) -> String {
     move |error| format!("cannot write to {}: {error}", path.display())
-}
-
-fn to_json(run: &Run, changes: Option<&Changes>) -> Result<String> {
-    let mut json = run.json.as_object().ok_or("the report is not a JSON object")?.clone();
-    let verdicts: Value =
-        run.scenarios.iter().map(|s| (s.name.clone(), json!(RowResult::of(run, s)))).collect();
-    json.insert("verdicts".into(), verdicts);
-    let ties: Value = run.scenarios.iter().map(|s| (s.name.clone(), json!(verdict::tied(run, s)))).collect();
-    json.insert("ties".into(), ties);
-    let recommendation = Recommendation::of(run);
-    json.insert(
-        "recommendations".into(),
-        json!(recommendation.as_ref().map_or(&[][..], |one| &one.by_workload)),
-    );
-    json.insert("recommendation".into(), json!(recommendation));
-    json.insert("decisions".into(), Ranking::all(run).iter().map(|row| decision(run, row)).collect());
-    json.insert("interfaces".into(), json!(interfaces::effects(run, usize::MAX)));
-    if let Some(capacity) = Capacity::of(run) {
-        json.insert("capacity".into(), json!(capacity));
-    }
-    if let Some(changes) = changes {
-        json.insert("baseline".into(), json!(changes));
-    }
-    Ok(serde_json::to_string_pretty(&json)? + "\n")
-}
-
-/// Returns the entry of a row under `decisions`.
-fn decision(run: &Run, row: &Ranking<'_>) -> (String, Value) {
-    let leaders = Vec::from_iter(row.leaders().into_iter().map(|leader| &leader.label));
-    let entry = json!({ "result": row.field.decision(), "leaders": leaders, "incumbent": row.incumbent().label, "text": verdict::best(run, row.scenario) });
-    (row.scenario.name.clone(), entry)
 }

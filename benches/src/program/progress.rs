@@ -3,13 +3,14 @@
 use std::cell::Cell;
 use std::io;
 
-use crate::{BenchError, Row, RowResult, Scenario};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use crate::contest::Deadline;
+use crate::error::BenchError;
 use crate::program::race::Entry;
-use crate::program::trial::Trial;
+use crate::program::trial::{Failure, Trial};
 use crate::program::{Result, terminal};
+use crate::scenario::Scenario;
 
 /// The number of positions of the bar.
 const STEPS: f64 = 1000.0;
@@ -75,24 +76,24 @@ impl Progress {
         self.bar.set_message(format!("{title}{}", self.remaining()));
     }
 
-    pub(crate) fn finish_scenario(&mut self, scenario: &Scenario, row: &Row) -> io::Result<()> {
+    pub(crate) fn finish_scenario(&mut self, trial: &Trial<'_>) -> io::Result<()> {
         self.finished_weight += std::mem::take(&mut self.weight);
-        let status = match &row.result {
-            RowResult::Measured(outcome) => {
+        let status = match &trial.failure {
+            None => {
                 let remaining = if self.bar.is_hidden() { self.remaining() } else { String::new() };
-                format!("results equal, hash {:08x}{remaining}", outcome.hash)
+                format!("results equal, hash {:08x}{remaining}", trial.hash())
             }
-            RowResult::Failed(reason) if *reason == BenchError::Stopped.to_string() => reason.clone(),
-            RowResult::Failed(reason) => format!("FAILED: {reason}"),
-            RowResult::Skipped(reason) => format!("skipped: {reason}"),
+            Some(Failure::Stopped) => BenchError::Stopped.to_string(),
+            Some(Failure::Failed(reason)) => format!("FAILED: {reason}"),
+            Some(Failure::Skipped(reason)) => format!("skipped: {reason}"),
         };
-        self.print(scenario, &status)
+        self.print(trial.scenario, &status)
     }
 
     /// Reports later turns of a row that has finished before, or their failure.
     pub(crate) fn finish_later_turns(&self, trial: &Trial<'_>, status: String) {
-        let status = match trial.row().result {
-            RowResult::Failed(reason) => format!("FAILED: {reason}"),
+        let status = match &trial.failure {
+            Some(Failure::Failed(reason)) => format!("FAILED: {reason}"),
             _ => status,
         };
         // Printing the results reports a closed output.

@@ -9,17 +9,16 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
-use crate::contest::Deadline;
+use crate::bench::Bench;
+use crate::contest::{Deadline, Plan};
 use crate::program::field::Decision;
 use crate::program::model::{Run, Sweep};
 use crate::program::progress::Progress;
 use crate::program::rule::{LOOKS, MIN_ROUNDS};
-use crate::program::trial::Trial;
+use crate::program::trial::{Failure, Trial};
 use crate::program::verdict::{RANKED, Ranking};
 use crate::program::{Result, recommendation, stalls};
-use crate::{Bench, Category, Plan, RowResult, Scenario};
+use crate::scenario::{Category, Scenario};
 
 /// The later rounds of the deciding rows count as this many rows when the time is divided.
 const DECIDING_WEIGHT: usize = 4;
@@ -46,7 +45,7 @@ impl Entry {
 pub(crate) struct Race<'a> {
     pub(crate) bench: &'a mut Bench,
     /// The report without its scenarios.
-    pub(crate) header: &'a Value,
+    pub(crate) header: &'a Run,
     /// The time for further rounds if the run has no time limit, or `None` if the number of rounds is fixed.
     pub(crate) extra_time: Option<Duration>,
     pub(crate) progress: Progress,
@@ -64,7 +63,7 @@ impl Race<'_> {
             let reserved = if deciding.is_empty() { 0 } else { DECIDING_WEIGHT };
             let share = 1.0 / (entries.len() - trials.len() + reserved) as f64;
             let trial = self.run_row(entry, share)?;
-            is_printed = self.progress.finish_scenario(&entry.scenario, &trial.row()).is_ok();
+            is_printed = self.progress.finish_scenario(&trial).is_ok();
             trials.push(trial);
 
             if !is_printed || self.bench.is_stopped() {
@@ -111,7 +110,7 @@ impl Race<'_> {
 
     /// Gives a second turn to the backends that have stalled in their only one. Those that could be advised go first.
     fn repeat_stalls(&self, trials: &mut [Trial<'_>]) -> Result<()> {
-        let run = to_run(self.header.clone(), trials)?;
+        let run = to_run(self.header, trials)?;
         let challengers = recommendation::challengers(&Ranking::all(&run));
         let deadline = self.spare_time().share(REPEAT_SHARE);
 
@@ -145,7 +144,7 @@ impl Race<'_> {
                 let deadline = if index + 1 < count { end.share(1.0 - BROKER_SHARE) } else { end };
                 self.settle(trial, deadline, &challengers)?;
 
-                let run = to_run(self.header.clone(), std::slice::from_ref(trial))?;
+                let run = to_run(self.header, std::slice::from_ref(trial))?;
                 let winners = recommendation::challengers(&Ranking::all(&run));
                 challengers = winners.iter().map(|winner| winner.label.clone()).collect();
             }
@@ -153,7 +152,8 @@ impl Race<'_> {
 
         for (trial, earlier) in trials.iter_mut().zip(earlier) {
             trial.end();
-            let has_failed = earlier > 0 && matches!(trial.row().result, RowResult::Failed(_));
+            let has_failed =
+                earlier > 0 && matches!(trial.failure, Some(Failure::Failed(_) | Failure::Stopped));
             if has_failed || trial.rounds() > earlier {
                 self.progress.finish_later_turns(trial, format!("{} rounds in total", trial.rounds()));
             }
@@ -171,7 +171,7 @@ impl Race<'_> {
     /// Adds rounds until the row is decided. If `mixed` has `challengers`, the question is whether they lose here.
     fn settle(&self, trial: &mut Trial<'_>, deadline: Deadline, challengers: &[String]) -> Result<()> {
         while let Some(look) = LOOKS.into_iter().find(|&look| look > trial.rounds()) {
-            let run = to_run(self.header.clone(), std::slice::from_ref(trial))?;
+            let run = to_run(self.header, std::slice::from_ref(trial))?;
             if !is_open(&run, challengers) {
                 break;
             }
@@ -199,7 +199,6 @@ fn is_open(run: &Run, challengers: &[String]) -> bool {
 }
 
 /// Completes a report with its scenarios.
-pub(crate) fn to_run(mut header: Value, trials: &[Trial<'_>]) -> Result<Run> {
-    header["scenarios"] = trials.iter().map(Trial::to_json).collect::<Result<_>>()?;
-    Run::from_json(header)
+pub(crate) fn to_run(header: &Run, trials: &[Trial<'_>]) -> Result<Run> {
+    header.with_scenarios(trials.iter().map(Trial::row).collect())
 }

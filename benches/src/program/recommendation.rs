@@ -11,7 +11,6 @@ mod evidence;
 
 use std::cmp::Reverse;
 
-use crate::Category;
 use serde::Serialize;
 
 use crate::program::model::{Candidate, Run};
@@ -19,6 +18,7 @@ use crate::program::preflight::is_custom;
 use crate::program::rule::Standing;
 use crate::program::stalls;
 use crate::program::verdict::{RANKED, Ranking, complexity};
+use crate::scenario::Category;
 
 /// The backend to use for a kind of workload.
 #[derive(Clone, Serialize)]

@@ -16,7 +16,7 @@
 
 use serde::Serialize;
 
-use crate::{Interval, Summary};
+use crate::stats::{Interval, Summary};
 
 /// The fewest rounds that give an interval.
 pub(crate) const MIN_ROUNDS: usize = 6;

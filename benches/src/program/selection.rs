@@ -1,11 +1,11 @@
 //! Selects the scenarios of a run.
 
-use crate::{Scenario, SyncPolicy, Workload, named};
-
 use crate::program::args::Args;
 use crate::program::model::{Axis, Sweep};
 use crate::program::{Result, capacity};
-use crate::scenarios::cold_reads;
+use crate::scenario::Scenario;
+use crate::scenarios::{cold_reads, named};
+use crate::workload::{SyncPolicy, Workload};
 
 const SWEEP_BATCH_KIB: [usize; 5] = [1, 4, 16, 64, 256];
 const SWEEP_PRODUCERS: [usize; 4] = [1, 4, 16, 64];

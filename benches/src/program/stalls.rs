@@ -2,10 +2,10 @@
 //!
 //! A disk can stall by itself for several seconds, which may be all of a candidate's only run in a row.
 
-use crate::Category;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::units::Unit;
 use crate::program::verdict::preference;
+use crate::scenario::Category;
 
 /// The factor by which the incumbent's stalls must exceed the shortest ones to count too.
 const INCUMBENT_FACTOR: f64 = 4.0;

@@ -1,13 +1,13 @@
 //! The development targets for the store's default options, from the `store-*` scenarios.
 
-use crate::{Point, Series, Summary};
-
 use crate::program::field::KEPT_UP;
 use crate::program::figures;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::table::Table;
 use crate::program::units::{self, Unit};
 use crate::program::verdict::paired;
+use crate::series::{Point, Series};
+use crate::stats::Summary;
 
 const NEIGHBOURS: [(&str, &str); 4] = [
     ("store-buffered", "p99 next to a Buffered topic"),

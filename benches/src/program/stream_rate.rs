@@ -1,18 +1,18 @@
 //! Chooses the rate of the stream in the mixed workload, so that it loads slow and fast disks alike.
 //!
 //! Before the first scenario, `stream-rolling` runs up to three times for 0.3 s on the default backend. The stream of `mixed` gets 40 % of the
-//! median rate, rounded to a coarse step, and less if the disk is nearly full. `--tiny` and the library's `Bench` use 200 MiB/s.
+//! median rate, rounded to a coarse step, and less if the disk is nearly full. `--tiny` uses 200 MiB/s.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use kseg_store::StoreBuilder;
 
-use crate::bench::STREAM_RATE;
+use crate::bench::{Bench, STREAM_RATE};
 use crate::program::model::Run;
 use crate::program::{Result, preflight};
 use crate::scenarios::rolling_stream;
-use crate::{Bench, Summary};
+use crate::stats::Summary;
 
 /// The valid rates in MiB per second.
 pub(crate) const RANGE: RangeInclusive<f64> = 1.0..=100_000.0;

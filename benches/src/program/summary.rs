@@ -1,18 +1,19 @@
 //! The tables and notes that the reports share.
 
-use crate::Category;
 use indicatif::HumanBytes;
 
 use crate::environment::BUSY_USAGE;
 use crate::program::capacity::Capacity;
 use crate::program::comparison::columns;
-use crate::program::model::{Plan, Run, Scenario};
+use crate::program::model::{Run, Scenario};
 use crate::program::preflight::ZEROED;
 use crate::program::rule::MIN_ROUNDS;
 use crate::program::table::Table;
 use crate::program::units::{self, Unit};
 use crate::program::verdict::Ranking;
 use crate::program::{caveats, deviations};
+use crate::scenario::Category;
+use crate::stats::Verdict;
 
 pub(crate) const GROUPS: [(Category, &str); 8] = [
     (Category::Mixed, "p99 latency of a durable writer next to a stream (lower is better)"),
@@ -97,9 +98,9 @@ pub(crate) fn targets(run: &Run) -> Table {
         for candidate in scenario.backends() {
             let Some((goal, ratio)) = candidate.goal.zip(candidate.ratio) else { continue };
             let result = match ratio.against(goal) {
-                crate::Verdict::Met => "met",
-                crate::Verdict::Missed => "MISSED",
-                crate::Verdict::Open => "undecided",
+                Verdict::Met => "met",
+                Verdict::Missed => "MISSED",
+                Verdict::Open => "undecided",
             };
             table.row([
                 scenario.name.clone(),
@@ -204,7 +205,8 @@ pub(crate) fn setup(run: &Run, arguments: Option<&[String]>) -> Vec<(&'static st
     let command = arguments.and_then(|words| {
         shlex::try_join(["kseg-bench"].into_iter().chain(words.iter().map(String::as_str))).ok()
     });
-    let Plan { rounds, slice } = run.plan;
+    let rounds = run.plan.rounds;
+    let slice = run.plan.slice.as_secs_f64();
     let method = if run.soak {
         format!(
             "{rounds} x {slice} s per candidate, one candidate after another. After a ramp, each run is divided into \

@@ -8,13 +8,13 @@ use console::Style;
 use kseg_io_backends::internal::escape::escape;
 use textwrap::core::display_width;
 
-use crate::Category;
 use crate::program::baseline::Changes;
 use crate::program::comparison::{self, Lines};
 use crate::program::model::Run;
 use crate::program::recommendation::Recommendation;
 use crate::program::table::{Row, Table, Tone};
 use crate::program::{capacity, design, deviations, figures, interfaces, store_targets, summary};
+use crate::scenario::Category;
 
 /// The width of the output, unless the terminal is narrower.
 const WIDTH: usize = 100;

@@ -1,6 +1,5 @@
 //! SVG charts of continuous runs: one panel per candidate, all with the same axes.
 
-use crate::{Category, Point, Series};
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
@@ -8,6 +7,8 @@ use crate::program::Result;
 use crate::program::charts::{Area, INK, font, shorten, svg};
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::units::{self, Unit};
+use crate::scenario::Category;
+use crate::series::{Point, Series};
 
 const PANEL_HEIGHT: u32 = 104;
 const HEADING_HEIGHT: u32 = 26;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kseg_io_backends::{Backend, BackendSpec, Cache, Engine, OpenHow};
 use serde::{Deserialize, Serialize};
 
-use crate::BenchError;
+use crate::error::BenchError;
 use crate::filled::ScratchDir;
 use crate::mapped::maps_files;
 use crate::program::model::Candidate;

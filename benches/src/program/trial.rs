@@ -1,12 +1,23 @@
 //! The measurements of one scenario, to which further rounds can be added.
 
-use serde_json::{Value, json};
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::contest::{Contest, Deadline};
-use crate::program::Result;
-use crate::program::model::Sweep;
-use crate::runner::{catching_panics, unmeasured};
-use crate::{Bench, BenchError, Entrant, Plan, Row, RowResult, Scenario};
+use crate::bench::Bench;
+use crate::contest::{Contest, Deadline, Entrant, Plan};
+use crate::error::BenchError;
+use crate::program::model::{self, Outcome, Sweep};
+use crate::scenario::Scenario;
+
+/// The reason that a row has no figures.
+pub(crate) enum Failure {
+    /// A candidate has failed or produced a wrong result.
+    Failed(String),
+    /// The scenario cannot run on this machine or with these backends.
+    Skipped(String),
+    /// A signal has arrived before the end of the first round.
+    Stopped,
+}
 
 pub(crate) struct Trial<'a> {
     pub(crate) scenario: &'a Scenario,
@@ -16,8 +27,7 @@ pub(crate) struct Trial<'a> {
     /// The candidates, until the trial ends.
     entrants: Vec<Entrant>,
     contest: Contest,
-    /// The reason that the row has no figures.
-    failure: Option<RowResult>,
+    pub(crate) failure: Option<Failure>,
 }
 
 impl<'a> Trial<'a> {
@@ -38,6 +48,10 @@ impl<'a> Trial<'a> {
 
     pub(crate) fn rounds(&self) -> usize {
         self.contest.rounds()
+    }
+
+    pub(crate) fn hash(&self) -> u64 {
+        self.contest.hash()
     }
 
     pub(crate) fn candidates(&self) -> usize {
@@ -67,7 +81,7 @@ impl<'a> Trial<'a> {
             }
             if is_interrupted && contest.rounds() > 0 { Ok(()) } else { result }
         });
-        self.contest.collect_details(&mut self.entrants);
+        self.contest.collect_samples(&mut self.entrants);
     }
 
     /// Gives one candidate another turn, if that should end before `deadline`. Returns whether it has started.
@@ -80,7 +94,7 @@ impl<'a> Trial<'a> {
             Err(BenchError::Stopped) => Ok(()),
             result => result,
         });
-        self.contest.collect_details(&mut self.entrants);
+        self.contest.collect_samples(&mut self.entrants);
         true
     }
 
@@ -97,50 +111,56 @@ impl<'a> Trial<'a> {
         });
     }
 
-    /// Runs a step. A failure or a panic ends the trial.
-    fn attempt(
-        &mut self,
-        step: impl FnOnce(&mut Vec<Entrant>, &mut Contest) -> std::result::Result<(), BenchError>,
-    ) {
-        let result = catching_panics(|| {
+    /// Runs a step. An error ends the trial, and so does a panic, because the other scenarios must still be reported.
+    fn attempt(&mut self, step: impl FnOnce(&mut Vec<Entrant>, &mut Contest) -> Result<(), BenchError>) {
+        let result = catch_unwind(AssertUnwindSafe(|| {
             // After a failure, the candidates are dropped here, because that can panic too.
             let mut entrants = std::mem::take(&mut self.entrants);
-            step(&mut entrants, &mut self.contest).map_err(unmeasured)?;
-            Ok(entrants)
-        });
+            step(&mut entrants, &mut self.contest).map(|()| entrants)
+        }));
+
         match result {
-            Ok(entrants) => self.entrants = entrants,
-            Err(failure) => self.failure = Some(failure),
-        }
-    }
-
-    pub(crate) fn row(&self) -> Row {
-        Row {
-            scenario: self.scenario.name.clone(),
-            about: self.about.clone(),
-            unit: self.scenario.unit,
-            result: self.failure.clone().unwrap_or_else(|| RowResult::Measured(self.contest.outcome())),
-        }
-    }
-
-    /// Returns the entry of the scenario in `report.json`.
-    pub(crate) fn to_json(&self) -> Result<Value> {
-        let mut json = serde_json::to_value(self.row())?;
-        json["title"] = json!(self.scenario.title());
-        json["category"] = json!(self.scenario.category());
-        json["plan"] = json!(self.plan);
-        json["planned_rounds"] = json!(self.plan.rounds);
-        json["can_soak"] = json!(self.scenario.can_soak);
-        json["sweep"] = json!(self.sweep);
-
-        if self.failure.is_none() {
-            json["plan"]["rounds"] = json!(self.rounds());
-            for (index, details) in self.contest.details().iter().enumerate() {
-                json["measured"]["entrants"][index]["details"] = json!(details);
+            Ok(Ok(entrants)) => self.entrants = entrants,
+            Ok(Err(BenchError::Stopped)) => self.failure = Some(Failure::Stopped),
+            Ok(Err(BenchError::Unsuited(reason))) => self.failure = Some(Failure::Skipped(reason)),
+            Ok(Err(error)) => self.failure = Some(Failure::Failed(error.to_string())),
+            Err(panic) => {
+                self.failure = Some(Failure::Failed(format!("panicked: {}", panic_message(&*panic))))
             }
         }
-        Ok(json)
     }
+
+    /// Returns the entry of the scenario in the report.
+    pub(crate) fn row(&self) -> model::Scenario {
+        let (measured, failed, skipped) = match &self.failure {
+            None => (Some(Outcome::of(&self.contest)), None, None),
+            Some(Failure::Failed(reason)) => (None, Some(reason.clone()), None),
+            Some(Failure::Stopped) => (None, Some(BenchError::Stopped.to_string()), None),
+            Some(Failure::Skipped(reason)) => (None, None, Some(reason.clone())),
+        };
+        let rounds = if measured.is_some() { self.rounds() } else { self.plan.rounds };
+
+        model::Scenario {
+            name: self.scenario.name.clone(),
+            about: self.about.clone(),
+            unit: self.scenario.unit,
+            title: Some(self.scenario.title().to_owned()),
+            category: Some(self.scenario.category()),
+            sweep: self.sweep,
+            plan: Some(Plan { rounds, ..self.plan }),
+            planned_rounds: Some(self.plan.rounds),
+            can_soak: Some(self.scenario.can_soak),
+            measured,
+            failed,
+            skipped,
+        }
+    }
+}
+
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    let literal = panic.downcast_ref::<&str>().copied();
+    formatted.or(literal).unwrap_or("no message")
 }
 
 #[cfg(test)]
@@ -149,8 +169,11 @@ mod tests {
     use std::sync::atomic::Ordering;
     use std::time::Duration;
 
+    use serde_json::{Value, json};
+
     use super::*;
-    use crate::{Scale, named};
+    use crate::bench::Scale;
+    use crate::scenarios::named;
 
     fn with_trial(soak: Option<Duration>, test: impl FnOnce(&Bench, &mut Trial<'_>)) -> Value {
         let dir = tempfile::tempdir().unwrap();
@@ -167,7 +190,7 @@ mod tests {
 
         trial.end();
         assert_eq!(std::fs::read_dir(bench.dir()).unwrap().count(), 0);
-        trial.to_json().unwrap()
+        json!(trial.row())
     }
 
     #[test]

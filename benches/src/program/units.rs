@@ -1,7 +1,7 @@
 //! Number formatting.
 
-use crate::Summary;
-pub(crate) use crate::Unit;
+pub(crate) use crate::contest::Unit;
+use crate::stats::Summary;
 
 impl Unit {
     pub(crate) fn name(self) -> &'static str {

@@ -1,6 +1,5 @@
 //! The verdict of a row, by the names of its backends.
 
-use crate::{Category, Summary};
 use serde::Serialize;
 
 use crate::mapped::maps_files;
@@ -10,6 +9,8 @@ use crate::program::preflight::is_custom;
 use crate::program::rule::{MARGIN, MIN_ROUNDS, Standing};
 use crate::program::table::Tone;
 use crate::program::{stalls, units};
+use crate::scenario::Category;
+use crate::stats::Summary;
 
 /// The categories whose candidates are equally durable, with their display names.
 pub(crate) const RANKED: [(Category, &str); 7] = [

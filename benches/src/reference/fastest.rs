@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use crate::contest::{Entrant, Slice, Work};
-use crate::details::Details;
 use crate::error::{BenchError, expect};
+use crate::recorder::Recorder;
 use crate::stats::Summary;
 
 /// The warm-up slices of each interface. Their median ignores one stall of the disk.
@@ -48,7 +48,7 @@ impl Fastest {
                 (self.go_on)()?;
                 let measured = work.slice(slice)?;
                 speeds[index].push(if kept_up(&mut **work) { measured.speed() } else { 0.0 });
-                figures[index].push(measured.latency.map_or(measured.rate(), |latency| latency.p99_us));
+                figures[index].push(measured.figure());
             }
             if start.elapsed() > TRIAL_TIME {
                 break;
@@ -68,7 +68,7 @@ impl Fastest {
 
 /// Returns `false` if the last slice has throttled a neighbouring stream.
 fn kept_up(work: &mut dyn Work) -> bool {
-    let series = work.take_details().unwrap_or_default().series;
+    let series = work.take_samples().series;
     series.iter().filter_map(|series| series.neighbour_share).all(|share| share >= KEPT_UP)
 }
 
@@ -97,19 +97,20 @@ impl Work for Fastest {
         self.variants[0].1.finish()
     }
 
-    fn take_details(&mut self) -> Option<Details> {
+    fn take_samples(&mut self) -> Recorder {
         let (name, work) = &mut self.variants[0];
-        let mut details = work.take_details().unwrap_or_default();
-        details.interfaces = vec![name.clone()];
-        details.interface_trials.clone_from(&self.trials);
-        Some(details)
+        Recorder {
+            interfaces: vec![name.clone()],
+            interface_trials: self.trials.clone(),
+            ..work.take_samples()
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::contest::{Plan, run};
+    use crate::contest::{Contest, Deadline};
 
     /// The units of its remaining slices.
     struct Scripted(Vec<u64>);
@@ -130,13 +131,14 @@ mod tests {
         let variants = scripts.map(|(name, units)| (name.to_owned(), Box::new(Scripted(units)) as _));
         let mut entrants = [Fastest::entrant(variants.into(), false, || Ok(()))];
 
-        let outcome = run(&mut entrants, Plan { rounds: 1, slice: Duration::ZERO }).unwrap();
+        let mut contest = Contest::start(&mut entrants, Duration::ZERO, true, &mut || Ok(())).unwrap();
+        contest.run(&mut entrants, 1, Deadline::default(), &mut || Ok(())).unwrap();
 
-        assert_eq!(outcome.entrants[0].slices[0].units, 7);
-        let details = entrants[0].work.take_details().unwrap();
-        assert_eq!(details.interfaces, ["fast"]);
+        assert_eq!(contest.turns()[0].slices[0].units, 7);
+        let samples = entrants[0].work.take_samples();
+        assert_eq!(samples.interfaces, ["fast"]);
         let trials =
-            Vec::from_iter(details.interface_trials.iter().map(|(name, rate)| (&**name, rate.median)));
+            Vec::from_iter(samples.interface_trials.iter().map(|(name, rate)| (&**name, rate.median)));
         assert_eq!(trials, [("lucky", 5.0), ("fast", 9.0), ("slow", 4.0)]);
     }
 }

@@ -22,7 +22,7 @@ use crate::error::BenchError;
 use crate::scenario::Scenario;
 
 /// Returns all built-in scenarios in the order in which they run.
-pub fn all() -> Vec<Scenario> {
+pub(crate) fn all() -> Vec<Scenario> {
     // `disk` estimates the peak use from the scale and the number of backends.
     let group = |scenarios: Vec<Scenario>, uses_filled_logs, disk: fn(Scale, u64) -> u64| {
         let estimate = move |bench: &Bench, _| disk(bench.scale(), bench.backends().len() as u64);
@@ -54,7 +54,7 @@ pub fn all() -> Vec<Scenario> {
 ///
 /// # Errors
 /// Returns [`BenchError::Asked`] if an item matches no scenario.
-pub fn named(list: &str) -> Result<Vec<Scenario>, BenchError> {
+pub(crate) fn named(list: &str) -> Result<Vec<Scenario>, BenchError> {
     let mut chosen = Vec::new();
     let mut all = all();
     for part in list.split(',').map(str::trim) {

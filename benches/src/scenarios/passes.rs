@@ -9,10 +9,10 @@ use kseg_io_backends::Backend;
 
 use crate::bench::{Bench, Scale};
 use crate::contest::{Entrant, Slice, Watch, Work};
-use crate::details::{Details, Recorder};
 use crate::device::DeviceMeter;
 use crate::environment::require_device_reads;
 use crate::error::BenchError;
+use crate::recorder::Recorder;
 use crate::reference::available;
 use crate::usage::Meter;
 
@@ -161,9 +161,9 @@ impl Work for Repeated {
         Ok(slice)
     }
 
-    fn take_details(&mut self) -> Option<Details> {
+    fn take_samples(&mut self) -> Recorder {
         self.recorder.record_reads(self.passes.take_read_latencies());
-        Some(std::mem::take(&mut self.recorder).finish())
+        std::mem::take(&mut self.recorder)
     }
 }
 

@@ -572,7 +572,7 @@ impl Layout for Arc<Segmented> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Scale;
+    use crate::bench::Scale;
 
     #[test]
     fn preallocating_backends_do_not_write_to_every_partition() {

@@ -45,7 +45,7 @@ impl Workload {
     ///
     /// # Errors
     /// Fails if a field is out of range, or if the partition to replay is unreadable, damaged or empty.
-    pub fn scenario(&self, name: &str) -> Result<Scenario, BenchError> {
+    pub(crate) fn scenario(&self, name: &str) -> Result<Scenario, BenchError> {
         let job = self.job()?;
         let largest = job.largest_batch();
         let count = self.producers.max(self.partitions);

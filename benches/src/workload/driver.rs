@@ -23,9 +23,9 @@ use super::spec::{SyncPolicy, Workload};
 use super::verify::{Totals, verify};
 use super::writeback::Writeback;
 use crate::contest::{Latency, Slice, Unit, Watch, Work};
-use crate::details::{Details, Recorder};
 use crate::device::{DeviceMeter, DeviceWork};
 use crate::error::BenchError;
+use crate::recorder::Recorder;
 use crate::usage::{Meter, Usage, page_cache_bytes};
 
 /// The length of a pass that gives the rate of a disk without a repetition.
@@ -416,7 +416,7 @@ impl Work for Driver {
         Ok(slice)
     }
 
-    fn take_details(&mut self) -> Option<Details> {
-        Some(std::mem::take(&mut self.recorder).finish())
+    fn take_samples(&mut self) -> Recorder {
+        std::mem::take(&mut self.recorder)
     }
 }

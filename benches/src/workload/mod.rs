@@ -21,4 +21,4 @@ mod writeback;
 pub(crate) use self::continuous::{BrokerLoad, Lane, Load, Reader, Subject};
 pub(crate) use self::job::{Job, Prepared};
 pub(crate) use self::spec::parse_count;
-pub use self::spec::{SyncPolicy, Workload};
+pub(crate) use self::spec::{SyncPolicy, Workload};

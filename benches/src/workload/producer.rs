@@ -14,8 +14,8 @@ use super::source::Source;
 use super::spec::SyncPolicy;
 use super::verify::Totals;
 use crate::contest::cpu_time;
-use crate::details::{DelayTrend, Delivery};
 use crate::error::BenchError;
+use crate::recorder::{DelayTrend, Delivery};
 
 /// Sleeps overshoot, so a lone producer spins for this long before a batch is due.
 pub(super) const SPIN: Duration = Duration::from_micros(150);
@@ -222,7 +222,7 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::Workload;
+    use crate::workload::Workload;
     use crate::workload::partition::Boundary;
 
     /// Records appends as `a` and syncs as `S`.

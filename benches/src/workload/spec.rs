@@ -18,36 +18,35 @@ pub(super) const MAX_SYNC_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A description of an append workload. Start from [`Workload::default`] and set the fields that differ.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Workload {
+pub(crate) struct Workload {
     /// The size of a record's value. Default: 1 KiB.
-    pub record_bytes: usize,
+    pub(crate) record_bytes: usize,
     /// The size of a batch before compression, at most 16 MiB. Default: 16 KiB.
-    pub batch_bytes: usize,
+    pub(crate) batch_bytes: usize,
     /// The number of producer threads, at most 4,096. Default: 1.
-    pub producers: usize,
+    pub(crate) producers: usize,
     /// The number of partitions that the producers are spread over, at most 4,096. Default: 1.
-    pub partitions: usize,
+    pub(crate) partitions: usize,
     /// The compression of the batches. They are compressed before measuring. Default: none.
-    pub codec: Codec,
+    pub(crate) codec: Codec,
     /// When producers sync. Default: [`SyncPolicy::AtEnd`].
-    pub sync: SyncPolicy,
+    pub(crate) sync: SyncPolicy,
     /// Batches per second over all producers. If set, the workload measures latency instead of throughput.
-    pub rate: Option<f64>,
+    pub(crate) rate: Option<f64>,
     /// A partition directory to take the batches from. If set, the sizes and the codec are not used.
-    pub replay: Option<PathBuf>,
+    pub(crate) replay: Option<PathBuf>,
     /// The percentage of a producer's operations that read one random record, at most 99. Default: 0.
     ///
     /// The other operations each append a batch. A workload with reads always runs through a store.
-    pub read_percent: usize,
+    pub(crate) read_percent: usize,
     /// The number of reads that a producer starts together, at most 1,024. Default: 1, which is a blocking read.
-    pub read_depth: usize,
+    pub(crate) read_depth: usize,
     /// Whether the records are evicted from the page cache, so that most reads reach the device. Needs reads. Default: `false`.
-    pub evicts: bool,
+    pub(crate) evicts: bool,
     /// The number of consumers, at most 64. Each follows all partitions through a loopback socket. Default: 0.
     ///
     /// A workload with consumers runs on logs. It cannot have reads, and is skipped through a store.
-    pub consumers: usize,
+    pub(crate) consumers: usize,
 }
 
 impl Default for Workload {
@@ -123,8 +122,7 @@ pub(crate) fn parse_count(text: &str) -> Option<usize> {
 ///
 /// Parses from `never`, `end`, `always`, a batch count such as `100` or `1k`, or an interval such as `10ms` or `1s`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum SyncPolicy {
+pub(crate) enum SyncPolicy {
     /// No sync. The clock stops when the kernel has completed every write.
     Never,
     /// One sync after the last append, included in the time.
@@ -202,7 +200,7 @@ mod tests {
             (Workload { batch_bytes: 16 << 20, producers: 100, ..base() }, "1 GiB"),
         ];
         for (workload, word) in cases {
-            let error = workload.scenario("custom").unwrap_err().to_string();
+            let error = workload.scenario("custom").err().expect("an invalid workload").to_string();
             assert!(error.contains(word), "{error}");
         }
     }

@@ -2,7 +2,6 @@
 
 use std::process::Command;
 
-use kseg_bench::{Bench, Scale, named};
 use serde_json::{Value, json};
 
 use crate::program::{Finished, bench, text};
@@ -161,15 +160,6 @@ fn a_consumers_delay_counts_from_the_planned_time() {
     let p99 = |key: &str| details[key][4][1].as_f64().unwrap();
     let p50 = |key: &str| details[key][0][1].as_f64().unwrap();
     assert!(p99("delivery_percentiles_us") > p50("latency_percentiles_us") / 2.0, "{details}");
-}
-
-#[test]
-fn the_broker_scenario_fits_on_a_disk_of_2_gib() {
-    let dir = scratch();
-    let backends = vec![kseg_io_backends::open("default").unwrap()];
-    let bench = Bench::new(backends, dir.path(), Scale::FULL, u64::MAX).unwrap();
-
-    assert!(bench.disk_bytes(&named("broker").unwrap()) < 3 << 29);
 }
 
 #[test]

@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use kseg_bench::Medium;
 use kseg_io_backends::{Backend, Call, IoError, Moment, Namespace, OpenHow, RawFile, Watched, open};
 use serde_json::Value;
 
@@ -80,11 +79,19 @@ fn bench(dir: &Path, custom: Custom) -> ExitCode {
 
 #[test]
 fn a_backend_on_real_files_needs_no_descriptors() {
-    let dir = tempfile::tempdir().unwrap();
-    for (mirror, expected) in [(None, Medium::Memory), (open("std").ok(), Medium::File)] {
-        let backend: Arc<dyn Backend> = Arc::new(Custom { mirror, ..Custom::named("mine") });
-        assert_eq!(Medium::of(&backend, dir.path()).unwrap(), expected);
-    }
+    in_child(|| {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().to_str().unwrap();
+        let flags = "bench --backends std --tiny --rounds 1 --scenarios encode-100x100b";
+        let on_files = Custom { mirror: open("std").ok(), ..Custom::named("files") };
+
+        let arguments = flags.split(' ').chain(["--dir", path, "--out", path]);
+        kseg_bench::main_with(arguments, vec![Arc::new(Custom::named("ram")), Arc::new(on_files)]);
+
+        let report: Value =
+            serde_json::from_slice(&fs::read(dir.path().join("report.json")).unwrap()).unwrap();
+        assert_eq!(report["in_memory"], serde_json::json!(["ram"]));
+    });
 }
 
 #[test]

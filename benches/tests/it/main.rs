@@ -1,4 +1,4 @@
-//! Integration tests of the harness and the program.
+//! Integration tests of the program.
 
 mod activity;
 mod advice;
@@ -7,7 +7,6 @@ mod clean_up;
 mod continuous;
 mod custom;
 mod flags;
-mod harness;
 mod mapped;
 mod program;
 mod questions;
@@ -17,4 +16,3 @@ mod scratch;
 mod screen;
 mod skip;
 mod true_figures;
-mod workloads;

@@ -56,7 +56,9 @@ fn two_runs_have_the_same_hashes() {
             .map(|line| line.split(" (").next().unwrap().to_owned())
             .collect();
         // append-128k-direct is skipped, because neither backend uses direct I/O.
-        assert_eq!(lines.len(), kseg_bench::named(scenarios).unwrap().len() - 1, "{printed}");
+        let report: Value =
+            serde_json::from_slice(&std::fs::read(dir.path().join("report.json")).unwrap()).unwrap();
+        assert_eq!(lines.len(), report["scenarios"].as_array().unwrap().len() - 1, "{printed}");
         lines
     };
     assert_eq!(hashes(), hashes());

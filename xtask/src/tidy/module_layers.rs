@@ -28,8 +28,8 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "benches/src",
-        "program > runner > report, scenarios > workload > scenario > bench > filled, fio > reference, supply > contest \
-         > details > device > environment, jvm, mapped, medium, payload, series > error, rounds, stats, usage",
+        "program > runner > scenarios > workload > scenario > bench > filled, fio > reference, supply > contest \
+         > recorder > device > environment, jvm, mapped, medium, payload, series > error, rounds, stats, usage",
     ),
     (
         "io-backends/src",

@@ -16,7 +16,7 @@ const SECTION: &str = "\n<!-- section: ";
 /// Describes the machine and the build, which all sections share.
 pub(crate) fn machine(args: &Args, environment: &Environment) -> String {
     let Environment { cores, kernel, profile, mount, .. } = environment;
-    let [cpu, rustc] = [environment.cpu.as_deref(), environment.rustc].map(|text| text.unwrap_or("unknown"));
+    let [cpu, rustc] = [&environment.cpu, &environment.rustc].map(|text| text.as_deref().unwrap_or("unknown"));
     format!(
         "Measured by `kseg-bench-logs` on {cpu}, {cores} cores, `{kernel}` and {}. Built with {rustc}, {profile}. \
          Backend: `{}`. Figures are medians, with 95 % intervals in brackets. Ratios are paired by round.\n",
@@ -26,7 +26,7 @@ pub(crate) fn machine(args: &Args, environment: &Environment) -> String {
 }
 
 pub(crate) fn header(args: &Args, environment: &Environment, title: &str, rounds: u16) -> String {
-    let commit = environment.commit.unwrap_or("unknown");
+    let commit = environment.commit.as_deref().unwrap_or("unknown");
     let rounds = match rounds {
         1 => format!("One round at {commit}"),
         2..6 => format!("{rounds} rounds at {commit}, too few for an interval"),

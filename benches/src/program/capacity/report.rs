@@ -3,13 +3,13 @@
 use maud::{Markup, html};
 
 use super::{Capacity, Curve, Point, RULE, steps};
-use crate::Summary;
 use crate::program::caveats::SHARED_SYNCS;
 use crate::program::charts::{self, Series};
 use crate::program::model::Run;
 use crate::program::table::Table;
 use crate::program::units::Unit;
 use crate::program::{Result, html as page};
+use crate::stats::Summary;
 
 pub(crate) const TITLE: &str = "How much load can this disk take?";
 

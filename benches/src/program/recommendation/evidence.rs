@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::{Choice, Pick, challengers, standing};
-use crate::Category;
 use crate::program::comparison::Program;
 use crate::program::field::Decision;
 use crate::program::model::{Candidate, Run, Scenario};
@@ -12,6 +11,7 @@ use crate::program::stalls::Stall;
 use crate::program::units::{self, Unit};
 use crate::program::verdict::Ranking;
 use crate::program::{stalls, trade_offs};
+use crate::scenario::Category;
 
 impl<'a> Choice<'a> {
     /// Returns the result of each of `rows`, and what `backend` gives up.

@@ -19,10 +19,10 @@ use rustix::fs::{Advice, Mode, OFlags};
 
 use super::{Passes, VALUE_BYTES, Values, Variants};
 use crate::bench::{Bench, Scale};
-use crate::details::histogram;
 use crate::error::{BenchError, expect};
 use crate::filled::{ScratchDir, evict_all, segment_file};
 use crate::payload::Random;
+use crate::recorder::histogram;
 use crate::reference::read_on_threads;
 
 /// The time from which a pass is long enough.

@@ -8,10 +8,10 @@ use kseg_log::LogConfig;
 use super::{alternative, backend, choice, file_bytes};
 use crate::bench::Bench;
 use crate::contest::{Entrant, Slice, Work};
-use crate::details::Details;
 use crate::error::BenchError;
 use crate::filled::Filled;
 use crate::medium::Medium;
+use crate::recorder::Recorder;
 use crate::scenarios::lookup::LogLookup;
 use crate::supply::Supply;
 
@@ -61,9 +61,7 @@ impl Work for Lookups {
         self.lookups.slice(at_least)
     }
 
-    fn take_details(&mut self) -> Option<Details> {
-        let mut details = Details::default();
-        details.index_bytes_per_gib = Some(self.index_bytes_per_gib);
-        Some(details)
+    fn take_samples(&mut self) -> Recorder {
+        Recorder { index_bytes_per_gib: Some(self.index_bytes_per_gib), ..Recorder::default() }
     }
 }

@@ -13,9 +13,9 @@ use kseg_io_backends::Appender;
 use super::{alternative, cached_log, choice};
 use crate::bench::Bench;
 use crate::contest::{Entrant, Slice, Watch, Work};
-use crate::details::{Details, Recorder};
 use crate::error::{BenchError, expect};
 use crate::filled::{Filled, last_appender};
+use crate::recorder::Recorder;
 use crate::reference::{ReadLoop, Store, Use, repeat};
 
 /// The bytes of one call. The buffer of the copying sender fits in a processor's cache.
@@ -115,8 +115,8 @@ impl Work for Sender {
         Ok(slice)
     }
 
-    fn take_details(&mut self) -> Option<Details> {
-        Some(std::mem::take(&mut self.recorder).finish())
+    fn take_samples(&mut self) -> Recorder {
+        std::mem::take(&mut self.recorder)
     }
 }
 

@@ -158,7 +158,7 @@ impl Work for Writer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Scale;
+    use crate::bench::Scale;
 
     #[test]
     fn the_random_order_has_every_block_once() {

@@ -187,8 +187,8 @@ mod tests {
     use kseg_log::OpenOptions;
 
     use super::*;
-    use crate::Workload;
     use crate::reference::Syncs;
+    use crate::workload::Workload;
     use crate::workload::broker::RollingFiles;
     use crate::workload::log::LogPartition;
 

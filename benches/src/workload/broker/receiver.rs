@@ -5,9 +5,9 @@ use std::io::{BufRead, BufReader, ErrorKind, Read};
 use kseg_format::Batch;
 
 use super::frame::{BatchInfo, Header, now_ns, read_skip};
-use crate::details::Delivery;
 use crate::error::{BenchError, expect};
 use crate::filled::number;
+use crate::recorder::Delivery;
 use crate::workload::source::{record_count, stored_crc};
 use crate::workload::verify::Totals;
 
@@ -101,9 +101,9 @@ pub(in crate::workload) fn confirm<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Workload;
-    use crate::details::Recorder;
+    use crate::recorder::Recorder;
     use crate::reference::assign_offset;
+    use crate::workload::Workload;
     use crate::workload::source::Source;
 
     const HEADER_BYTES: usize = 24;
@@ -138,10 +138,10 @@ mod tests {
 
         recorder.record_delivery(deliver(&fetches, totals).unwrap(), Some(2 * totals.bytes));
 
-        let details = recorder.finish();
-        assert_eq!(details.delivered_records, 48);
-        assert_eq!(details.device_reads_per_byte.unwrap().median, 2.0);
-        assert!((1e6..1e9).contains(&details.delivery_percentiles_us[0].1));
+        assert_eq!(recorder.delivery.records, 48);
+        assert_eq!(recorder.delivery_device_reads, [2.0]);
+        let median_ns = recorder.delivery.delay_ns.unwrap().value_at_percentile(50.0);
+        assert!((1e9..1e12).contains(&(median_ns as f64)));
     }
 
     #[test]

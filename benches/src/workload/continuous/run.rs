@@ -16,9 +16,9 @@ use super::writer::{GRACE, Writer, Written};
 use super::{consumer, eviction, monitor, settle};
 use crate::bench::Bench;
 use crate::contest::{Latency, Slice, Unit, Work};
-use crate::details::{Details, Recorder};
 use crate::device::{DeviceMeter, DeviceWork};
 use crate::error::BenchError;
+use crate::recorder::Recorder;
 use crate::series::{Point, Series};
 use crate::usage::{Meter, Usage, page_cache_bytes};
 use crate::workload::driver::join;
@@ -40,7 +40,6 @@ pub(super) struct Continuous {
     /// The topics between two slices.
     session: Option<Session>,
     kept_bytes_max: u64,
-    series: Vec<Series>,
     recorder: Recorder,
 }
 
@@ -66,7 +65,6 @@ impl Continuous {
             slice: bench.slice,
             session: None,
             kept_bytes_max: bench.kept_bytes_max(),
-            series: Vec::new(),
             recorder: Recorder::default(),
         }
     }
@@ -108,7 +106,7 @@ impl Continuous {
         } else {
             series.compacted_records = session.close(&*self.backend)?;
         }
-        self.series.push(series);
+        self.recorder.series.push(series);
         Ok(slices)
     }
 
@@ -319,10 +317,8 @@ impl Work for Continuous {
         Ok(())
     }
 
-    fn take_details(&mut self) -> Option<Details> {
-        let mut details = std::mem::take(&mut self.recorder).finish();
-        details.series = std::mem::take(&mut self.series);
-        Some(details)
+    fn take_samples(&mut self) -> Recorder {
+        std::mem::take(&mut self.recorder)
     }
 }
 
@@ -334,8 +330,8 @@ mod tests {
     use kseg_io_backends::{Call, Moment, Watched, open};
 
     use super::*;
-    use crate::workload::{Job, Lane};
-    use crate::{Scale, Workload};
+    use crate::bench::Scale;
+    use crate::workload::{Job, Lane, Workload};
 
     /// Returns one producer of 200 batches per second.
     fn paced(subject: Subject, batch_bytes: usize, sync: &str) -> Load {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 use crate::contest::Latency;
-use crate::details::DelayTrend;
+use crate::recorder::DelayTrend;
 
 /// The fewest windows that give an interval.
 const MIN_WINDOWS: usize = 6;

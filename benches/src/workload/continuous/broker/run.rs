@@ -11,9 +11,9 @@ use super::load::BrokerLoad;
 use super::sizes::Sizes;
 use crate::bench::Bench;
 use crate::contest::{Slice, Unit, Work};
-use crate::details::{Delivery, Details, Recorder};
 use crate::error::BenchError;
-use crate::series::{Point, Series};
+use crate::recorder::{Delivery, Recorder};
+use crate::series::Point;
 use crate::usage::Usage;
 use crate::workload::continuous::load::{Lane, Topic};
 use crate::workload::continuous::run::Recording;
@@ -80,7 +80,6 @@ pub(super) struct Steady {
     dir: PathBuf,
     is_soak: bool,
     stop: Arc<AtomicBool>,
-    series: Vec<Series>,
     recorder: Recorder,
 }
 
@@ -92,7 +91,6 @@ impl Steady {
             dir: bench.dir().to_owned(),
             is_soak: bench.soak().is_some(),
             stop: Arc::clone(bench.stop()),
-            series: Vec::new(),
             recorder: Recorder::default(),
         }
     }
@@ -158,7 +156,7 @@ impl Steady {
         let windows = series.points[schedule.ramp_steps..].chunks(schedule.window_steps);
         let cpu: Vec<_> = windows.filter_map(cpu_seconds_per_gib).collect();
         self.recorder.record_usage(units(batches), bytes, &cpu, usage);
-        self.series.push(series);
+        self.recorder.series.push(series);
         slices
     }
 }
@@ -198,9 +196,7 @@ impl Work for Steady {
         self.run(self.load.steady_job(), self.load.sizes, schedule)
     }
 
-    fn take_details(&mut self) -> Option<Details> {
-        let mut details = std::mem::take(&mut self.recorder).finish();
-        details.series = std::mem::take(&mut self.series);
-        Some(details)
+    fn take_samples(&mut self) -> Recorder {
+        std::mem::take(&mut self.recorder)
     }
 }

@@ -110,7 +110,7 @@ impl Sizes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Workload;
+    use crate::workload::Workload;
 
     fn sizes(memory_gib: u64, disk_gib: u64, retained_gib: u64) -> Sizes {
         let smallest = Sizes::smallest(&Job::new(Workload { partitions: 100, ..Workload::default() }));

@@ -6,29 +6,37 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kseg_bench::{Bench, Category, Plan, RowResult, Scale, Workload};
 use kseg_format::Codec;
 use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Moment, Watched, open};
 
-use crate::sample::{points, some, some_available};
-use crate::skip::skip;
+use super::{assert_says, measured, on_disk, run_row};
+use crate::bench::{Bench, Scale};
+use crate::contest::Plan;
+use crate::program::model::Scenario as Row;
+use crate::scenario::Category;
+use crate::test_sample::{points, some, some_available};
+use crate::test_skip::skip;
+use crate::workload::Workload;
 
 /// The index of the first timed write. It follows 32 writes of the check and one of the warm-up.
 const TIMED_WRITE: usize = 33;
 
-fn run(backends: Vec<Arc<dyn Backend>>, workload: &Workload) -> RowResult {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+fn run(backends: Vec<Arc<dyn Backend>>, workload: &Workload) -> Row {
+    let dir = on_disk();
     let mut bench = Bench::new(backends, dir.path(), Scale::TINY, u64::MAX).unwrap();
-    let row =
-        bench.run(&workload.scenario("custom").unwrap(), Plan { rounds: 1, slice: Duration::from_millis(2) });
+    let row = run_row(
+        &mut bench,
+        &workload.scenario("custom").unwrap(),
+        Plan { rounds: 1, slice: Duration::from_millis(2) },
+    );
     assert_eq!(std::fs::read_dir(bench.dir()).unwrap().count(), 0, "a workload removes its files");
-    row.result
+    row
 }
 
 /// Runs `workload` on the available backends of `specs`. The driver fails if the files differ from what it appended.
 fn assert_runs(specs: &str, workload: &Workload) {
     let open = |spec: BackendSpec| {
-        let opened = spec.open_in(env!("CARGO_TARGET_TMPDIR").as_ref());
+        let opened = spec.open_in(on_disk().path());
         opened
             .inspect_err(|error| skip(error.unavailable().unwrap_or_else(|| panic!("{error}")).what, error))
             .ok()
@@ -36,9 +44,8 @@ fn assert_runs(specs: &str, workload: &Workload) {
     };
     let backends: Vec<_> = some_available(2, BackendSpec::parse_list(specs).unwrap(), open).collect();
     let count = backends.len();
-    let result = run(backends, workload);
-    let RowResult::Measured(outcome) = result else { panic!("{workload:?}: {result:?}") };
-    assert_eq!(outcome.entrants.iter().filter(|entrant| entrant.ratio.is_some()).count(), count);
+    let row = run(backends, workload);
+    assert_eq!(measured(&row).iter().filter(|one| one.median_ratio.is_some()).count(), count);
 }
 
 /// Returns a backend that calls `action` with the segment file after the first timed write.
@@ -57,9 +64,7 @@ fn corrupt(path: &Path) {
 }
 
 fn with_consumers() -> Workload {
-    let mut workload = Workload::default();
-    workload.consumers = 2;
-    workload
+    Workload { consumers: 2, ..Workload::default() }
 }
 
 #[test]
@@ -69,10 +74,16 @@ fn every_sync_policy_stores_all_batches_for_any_number_of_producers() {
     for case in points(0..15, 3).map(|case| case as usize) {
         let sync = ["never", "end", "always", "3", "1ms"][case / 3];
         let (producers, partitions, batch_kib, codec, rate) = shapes[case % 3];
-        let mut workload = Workload::default();
-        (workload.producers, workload.partitions, workload.rate) = (producers, partitions, rate);
-        (workload.batch_bytes, workload.codec, workload.sync) =
-            (batch_kib << 10, codec, sync.parse().unwrap());
+        let sync = sync.parse().unwrap();
+        let workload = Workload {
+            producers,
+            partitions,
+            rate,
+            batch_bytes: batch_kib << 10,
+            codec,
+            sync,
+            ..Workload::default()
+        };
         assert_runs("std,uring,std+direct,uring+direct,zeroed=64k", &workload);
     }
 }
@@ -86,8 +97,7 @@ fn only_workloads_with_equal_durability_can_be_ranked() {
         ("always", None, Category::Durable),
         ("always", Some(1.0), Category::Latency),
     ] {
-        let mut workload = Workload::default();
-        (workload.sync, workload.rate) = (sync.parse().unwrap(), rate);
+        let workload = Workload { sync: sync.parse().unwrap(), rate, ..Workload::default() };
         assert_eq!(workload.scenario("custom").unwrap().category(), category);
     }
 }
@@ -96,28 +106,28 @@ fn only_workloads_with_equal_durability_can_be_ranked() {
 fn a_lost_append_fails_the_scenario() {
     let faulty = Faulty::new(open("std").unwrap());
     faulty.inject(Fault::on(Call::Write).role("log").nth(TIMED_WRITE as u64 + 1).lost());
-    let result = run(vec![Arc::new(faulty)], &Workload::default());
-    assert!(matches!(&result, RowResult::Failed(why) if why.contains("number of batches")), "{result:?}");
+    let row = run(vec![Arc::new(faulty)], &Workload::default());
+    assert_says(row.failed.as_deref(), "number of batches");
 }
 
 #[test]
 fn a_corrupt_append_fails_the_scenario() {
-    let result = run(vec![after_timed_write(corrupt)], &Workload::default());
-    assert!(matches!(&result, RowResult::Failed(why) if why.contains("invalid batch")), "{result:?}");
+    let row = run(vec![after_timed_write(corrupt)], &Workload::default());
+    assert_says(row.failed.as_deref(), "invalid batch");
 }
 
 #[test]
 fn wrong_bytes_in_a_fetch_fail_the_scenario() {
-    let result = run(vec![after_timed_write(corrupt)], &with_consumers());
+    let row = run(vec![after_timed_write(corrupt)], &with_consumers());
 
     let message = "batch received for offset 16 of partition 0";
-    assert!(matches!(&result, RowResult::Failed(why) if why.contains(message)), "{result:?}");
+    assert_says(row.failed.as_deref(), message);
 }
 
 #[test]
 fn consumers_stop_after_a_producer_panics() {
-    let result = run(vec![after_timed_write(|_| panic!("broken backend"))], &with_consumers());
-    assert!(matches!(&result, RowResult::Failed(why) if why.contains("broken backend")), "{result:?}");
+    let row = run(vec![after_timed_write(|_| panic!("broken backend"))], &with_consumers());
+    assert_says(row.failed.as_deref(), "broken backend");
 }
 
 #[test]
@@ -133,8 +143,7 @@ fn every_partition_of_a_killed_broker_replays() {
         .collect();
     assert!(partitions.len() >= 5, "{listing}");
     for partition in some(1, partitions) {
-        let mut workload = Workload::default();
-        (workload.replay, workload.producers) = (Some(partition), 2);
+        let mut workload = Workload { replay: Some(partition), producers: 2, ..Workload::default() };
         assert_runs("std", &workload);
 
         workload.consumers = 1;

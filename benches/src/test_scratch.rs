@@ -1,0 +1,1 @@
+../../io-backends/tests/support/scratch.rs
