@@ -2,12 +2,17 @@
 
 mod cgroup;
 
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use procfs_core::process::{Io, MountInfo, MountInfos};
+use procfs_core::{
+    CpuInfo, ExplicitSystemInfo, FromRead, FromReadSI, KernelStats, LoadAverage, Meminfo, ProcessCGroups,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::error::BenchError;
@@ -26,7 +31,7 @@ pub(crate) struct Environment {
     /// The machine's memory.
     pub(crate) memory: Option<Memory>,
     /// The one-minute load average before the run.
-    pub(crate) load: Option<f64>,
+    pub(crate) load: Option<f32>,
     /// The fraction of CPU time in use just before the run. Unlike `load`, it ignores a build that has finished.
     pub(crate) cpu_usage: Option<f64>,
     /// Whether the CPU time of the kernel's threads can be measured. A container usually hides them.
@@ -94,7 +99,7 @@ impl Environment {
             cores: std::thread::available_parallelism().map_or(1, usize::from),
             memory: memory(),
             cpu_usage: cpu_usage(),
-            load: read("/proc/loadavg").and_then(|text| text.split(' ').next()?.parse().ok()),
+            load: LoadAverage::from_file("/proc/loadavg").ok().map(|load| load.one),
             sees_kernel_threads: Some(crate::usage::sees_kernel_threads()),
             kernel: kernel(),
             mount: Mount::of(&dir)?,
@@ -176,6 +181,12 @@ impl Mount {
         Some(all.trim_end_matches(',').to_owned())
     }
 
+    /// Returns whether both mounts have known options that differ. Their order depends on the release that wrote the report.
+    pub(crate) fn has_other_options(&self, other: &Mount) -> bool {
+        let Some((own, other)) = self.options().zip(other.options()) else { return false };
+        BTreeSet::from_iter(own.split(',')) != BTreeSet::from_iter(other.split(','))
+    }
+
     /// Returns whether an option keeps syncs from flushing the device's cache.
     pub(crate) fn skips_flushes(&self) -> bool {
         let skips = |option: &str| {
@@ -202,18 +213,20 @@ impl Mount {
         };
         let free = (stat.f_bavail as u64).saturating_mul(stat.f_bsize as u64);
         let device = fs::metadata(dir).map_err(BenchError::io("stat", dir))?.dev();
-        let unnamed = Mount { kind: format!("{:#x}", stat.f_type), free, ..Mount::default() };
-        let table = read("/proc/self/mountinfo").unwrap_or_default();
+
+        let table = MountInfos::from_file("/proc/self/mountinfo").map_or(Vec::new(), |table| table.0);
         // The longest matching mount point applies. A later mount on the same point hides earlier ones.
-        let above = table.lines().filter_map(mounted).filter(|(point, _)| dir.starts_with(point));
-        let Some((point, line)) = above.max_by_key(|(point, _)| point.len()) else { return Ok(unnamed) };
-        let mut fields = line.split(" - ").nth(1).unwrap_or_default().split(' ');
+        let above = table.into_iter().filter(|mount| dir.starts_with(mount_point(mount)));
+        let Some(mount) = above.max_by_key(|mount| mount_point(mount).len()) else {
+            return Ok(Mount { kind: format!("{:#x}", stat.f_type), free, ..Mount::default() });
+        };
+
         Ok(Mount {
-            kind: fields.next().map_or(unnamed.kind, str::to_owned),
-            source: fields.next().map(str::to_owned),
-            options: line.split(' ').nth(5).map(str::to_owned),
-            file_system_options: fields.next().map(tuning_options),
-            point: Some(point),
+            point: Some(mount_point(&mount)),
+            options: Some(join_options(&mount.mount_options, |_| true)),
+            file_system_options: Some(join_options(&mount.super_options, is_tuning)),
+            kind: mount.fs_type,
+            source: Some(mount.mount_source.unwrap_or("none".to_owned())),
             free,
             cache: cache(device),
             has_journal: has_ext4_journal(device),
@@ -221,21 +234,28 @@ impl Mount {
     }
 }
 
-/// Returns the options that can affect speed. The others differ between equal containers, and must not be published.
-fn tuning_options(options: &str) -> String {
-    let is_tuning = |option: &&str| {
-        let key = option.split(['=', '+']).next().unwrap_or_default();
-        let is_name =
-            ["dir", "addr", "name", "user", "domain", "unc", "context"].iter().any(|end| key.ends_with(end));
-        key != "rw" && !is_name && !option.contains(['/', '"'])
-    };
-    options.split(',').filter(is_tuning).collect::<Vec<_>>().join(",")
+/// Lists the options that `keeps` accepts, in alphabetical order.
+fn join_options(options: &HashMap<String, Option<String>>, keeps: fn(&str) -> bool) -> String {
+    let mut list = Vec::from_iter(options.iter().map(|(key, value)| match value {
+        Some(value) => format!("{key}={value}"),
+        None => key.clone(),
+    }));
+    list.retain(|option| keeps(option));
+    list.sort();
+    list.join(",")
 }
 
-/// Returns the mount point of a mountinfo line, and the line.
-fn mounted(line: &str) -> Option<(String, &str)> {
-    let point = line.split(' ').nth(4)?;
-    Some((point.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\"), line))
+/// Returns whether an option can affect speed. The others differ between equal containers, and must not be published.
+fn is_tuning(option: &str) -> bool {
+    let key = option.split(['=', '+']).next().unwrap_or_default();
+    let is_name =
+        ["dir", "addr", "name", "user", "domain", "unc", "context"].iter().any(|end| key.ends_with(end));
+    key != "rw" && !is_name && !option.contains(['/', '"'])
+}
+
+/// Returns the mount point without the kernel's escapes, which `procfs-core` leaves in it.
+fn mount_point(mount: &MountInfo) -> String {
+    mount.mount_point.to_string_lossy().replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\")
 }
 
 /// Returns the cache mode of a block device, or of the parent disk for a partition.
@@ -259,9 +279,10 @@ fn has_ext4_journal(device: u64) -> Option<bool> {
 
 /// Returns the bytes this process has read from devices, including read-ahead (proc_pid_io(5)).
 pub(crate) fn read_from_devices() -> Result<u64, BenchError> {
-    let text = read("/proc/self/io").unwrap_or_default();
-    let bytes = text.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok());
-    bytes.ok_or_else(|| BenchError::Unsuited("/proc/self/io does not report device reads".to_owned()))
+    match Io::from_file("/proc/self/io") {
+        Ok(io) => Ok(io.read_bytes),
+        Err(_) => Err(BenchError::Unsuited("/proc/self/io does not report device reads".to_owned())),
+    }
 }
 
 /// Fails with [`BenchError::Unsuited`] unless at least half of the `bytes` of a cold read came from a device.
@@ -306,13 +327,17 @@ fn cpu_usage() -> Option<f64> {
 }
 
 fn sample_cpu_usage() -> Option<f64> {
+    // Only a ratio of ticks is needed, so these values have no effect.
+    let system =
+        ExplicitSystemInfo { boot_time_secs: 0, ticks_per_second: 1, page_size: 1, is_little_endian: true };
     let sample = || {
-        let text = read("/proc/stat")?;
-        let ticks: Vec<f64> =
-            text.split_whitespace().skip(1).take(8).map_while(|field| field.parse().ok()).collect();
+        let cpu = KernelStats::from_file("/proc/stat", &system).ok()?.total;
         // A core that waits for I/O, such as the writeback of a build, is idle too.
-        Some((ticks.get(3)? + ticks.get(4)?, ticks.iter().sum::<f64>()))
+        let idle = cpu.idle + cpu.iowait?;
+        let busy = cpu.user + cpu.nice + cpu.system + cpu.irq? + cpu.softirq? + cpu.steal?;
+        Some((idle as f64, (idle + busy) as f64))
     };
+
     let (idle_before, total_before) = sample()?;
     std::thread::sleep(Duration::from_millis(100));
     let (idle, total) = sample()?;
@@ -320,29 +345,23 @@ fn sample_cpu_usage() -> Option<f64> {
 }
 
 fn cpu() -> Option<String> {
-    let text = read("/proc/cpuinfo")?;
-    let line = text.lines().find(|line| line.starts_with("model name"))?;
-    Some(line.split_once(':')?.1.trim().to_owned())
+    CpuInfo::from_file("/proc/cpuinfo").ok()?.model_name(0).map(str::to_owned)
 }
 
 fn memory() -> Option<Memory> {
-    let text = read("/proc/meminfo")?;
-    let field = |name: &str| {
-        let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-        line.trim_start_matches(':').trim().trim_end_matches(" kB").parse::<u64>().ok().map(|kib| kib << 10)
-    };
-    let mut memory = Memory { total: field("MemTotal")?, available: field("MemAvailable")?, limit: None };
+    let info = Meminfo::from_file("/proc/meminfo").ok()?;
+    let mut memory = Memory { total: info.mem_total, available: info.mem_available?, limit: None };
 
-    let groups = read("/proc/self/cgroup").unwrap_or_default();
-    cgroup::restrict(&mut memory, &groups, Path::new("/sys/fs/cgroup"));
+    if let Ok(groups) = ProcessCGroups::from_file("/proc/self/cgroup") {
+        cgroup::restrict(&mut memory, &groups, Path::new("/sys/fs/cgroup"));
+    }
     Some(memory)
 }
 
 fn kernel() -> String {
     let release = read("/proc/sys/kernel/osrelease");
-    let part =
-        |text: Option<String>| text.map_or_else(|| "unknown".to_owned(), |text| text.trim().to_owned());
-    format!("{} {} {}", std::env::consts::OS, part(release), std::env::consts::ARCH)
+    let release = release.as_deref().map_or("unknown", str::trim);
+    format!("{} {release} {}", std::env::consts::OS, std::env::consts::ARCH)
 }
 
 fn read(path: &str) -> Option<String> {
@@ -381,13 +400,24 @@ mod tests {
     #[test]
     fn file_system_options_omit_paths_and_hosts() {
         let options = "rw,nobarrier,lowerdir+=a,data=journal,subvol=/a,addr=192.0.2.1,compress=zstd:3";
-        assert_eq!(tuning_options(options), "nobarrier,data=journal,compress=zstd:3");
+        let mount = MountInfo::from_line(&format!("36 25 8:1 / /mnt rw - xfs /dev/sda1 {options}")).unwrap();
+        assert_eq!(join_options(&mount.super_options, is_tuning), "compress=zstd:3,data=journal,nobarrier");
+    }
+
+    #[test]
+    fn the_order_of_mount_options_makes_no_difference() {
+        let mount = |options: &str| Mount {
+            options: Some(options.to_owned()),
+            file_system_options: Some(String::new()),
+            ..Mount::default()
+        };
+        assert!(!mount("rw,relatime").has_other_options(&mount("relatime,rw")));
+        assert!(mount("rw,relatime").has_other_options(&mount("noatime,rw")));
     }
 
     #[test]
     fn a_mount_point_with_a_space_is_parsed() {
         let line = r"36 25 8:1 / /mnt/a\040b rw,noatime shared:1 - xfs /dev/sda1 rw";
-        assert_eq!(mounted(line), Some(("/mnt/a b".to_owned(), line)));
-        assert_eq!(mounted("short"), None);
+        assert_eq!(mount_point(&MountInfo::from_line(line).unwrap()), "/mnt/a b");
     }
 }

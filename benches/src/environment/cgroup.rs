@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use procfs_core::ProcessCGroups;
+
 use super::Memory;
 
 /// The file names of one version of the memory controller.
@@ -30,18 +32,17 @@ const CONTROLLERS: [Controller; 2] = [
     },
 ];
 
-/// Applies the limits of `groups`, the text of `/proc/self/cgroup`, whose hierarchies are mounted in `root`.
-pub(super) fn restrict(memory: &mut Memory, groups: &str, root: &Path) {
-    for line in groups.lines() {
-        let mut fields = line.splitn(3, ':').skip(1);
-        let Some((name, group)) = fields.next().zip(fields.next()) else { continue };
+/// Applies the limits of `groups`, whose hierarchies are mounted in `root`.
+pub(super) fn restrict(memory: &mut Memory, groups: &ProcessCGroups, root: &Path) {
+    for group in groups {
+        let name = group.controllers.join(",");
         let Some(controller) = CONTROLLERS.iter().find(|controller| controller.name == name) else {
             continue;
         };
 
         // Parents limit a group too. In a container, only the top folder may exist.
-        for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            controller.restrict(memory, &root.join(name).join(group));
+        for group in Path::new(group.pathname.trim_start_matches('/')).ancestors() {
+            controller.restrict(memory, &root.join(&name).join(group));
         }
     }
 }
@@ -65,6 +66,8 @@ impl Controller {
 
 #[cfg(test)]
 mod tests {
+    use procfs_core::FromRead;
+
     use super::*;
 
     #[test]
@@ -91,7 +94,7 @@ mod tests {
             ("0::/large", None, 900),
         ] {
             let mut memory = Memory { total: 1000, available: 900, limit: None };
-            restrict(&mut memory, groups, root.path());
+            restrict(&mut memory, &ProcessCGroups::from_read(groups.as_bytes()).unwrap(), root.path());
             assert_eq!(memory, Memory { total: 1000, available, limit }, "{groups}");
         }
     }

@@ -104,7 +104,7 @@ pub(crate) fn compare(old: &Run, new: &Run) -> Changes {
             (&a.cpu, a.cores, &a.kernel) != (&b.cpu, b.cores, &b.kernel) || !a.mount.is_same_disk(&b.mount),
             "machine, kernel or disk",
         ),
-        (a.mount.options().zip(b.mount.options()).is_some_and(|(a, b)| a != b), "set of mount options"),
+        (a.mount.has_other_options(&b.mount), "set of mount options"),
         (a.memory_limit() != b.memory_limit(), "memory limit"),
     ];
     for (_, what) in differences.iter().filter(|(differs, _)| *differs) {

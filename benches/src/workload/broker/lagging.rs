@@ -2,11 +2,13 @@
 //!
 //! It needs no list of batches: one producer repeats a source of equal batches, so a batch's number gives its offset and contents.
 
-use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
+
+use procfs_core::FromRead;
+use procfs_core::process::Io;
 
 use super::consumers::{connect_error, socket_pair, spawn};
 use super::feed::Feed;
@@ -175,8 +177,7 @@ impl Lagging<'_> {
 
 /// Returns the bytes that the calling thread has read from devices.
 fn thread_device_reads() -> Option<u64> {
-    let text = fs::read_to_string("/proc/thread-self/io").ok()?;
-    text.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok())
+    Some(Io::from_file("/proc/thread-self/io").ok()?.read_bytes)
 }
 
 #[cfg(test)]
