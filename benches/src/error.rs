@@ -16,6 +16,8 @@ pub(crate) enum BenchError {
         /// The underlying error.
         source: io::Error,
     },
+    /// A thread could not be started.
+    Thread(io::Error),
     /// The backend under test failed.
     Backend(Box<kseg_io_backends::IoError>),
     /// The log under test failed.
@@ -78,6 +80,7 @@ impl fmt::Display for BenchError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             BenchError::Io { what, path, source } => write!(f, "cannot {what} {}: {source}", path.display()),
+            BenchError::Thread(error) => write!(f, "cannot start a thread: {error}"),
             BenchError::Backend(error) => write!(f, "the backend failed: {error}"),
             BenchError::Log(error) => write!(f, "the log failed: {error}"),
             BenchError::Store(error) => write!(f, "the store failed: {error}"),
@@ -98,7 +101,7 @@ impl fmt::Display for BenchError {
 impl std::error::Error for BenchError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
-            BenchError::Io { source, .. } => Some(source),
+            BenchError::Io { source, .. } | BenchError::Thread(source) => Some(source),
             BenchError::Backend(error) => Some(error.as_ref()),
             BenchError::Log(error) => Some(error.as_ref()),
             BenchError::Store(error) => Some(error.as_ref()),

@@ -90,7 +90,7 @@ impl Recorder {
     ) {
         self.bytes += bytes;
         self.units += units;
-        self.cpu.push(cpu_seconds * f64::from(1 << 30) / bytes as f64);
+        self.cpu.push(per_gib(cpu_seconds, bytes as f64));
         self.cache.extend(cache_growth.map(|growth| growth as f64 / bytes as f64));
         self.record_latencies(latencies);
     }
@@ -220,6 +220,10 @@ impl Recorder {
         self.interface_trials = interface_trials;
         self.index_bytes_per_gib = index_bytes_per_gib;
     }
+}
+
+pub(crate) fn per_gib(amount: f64, bytes: f64) -> f64 {
+    amount * f64::from(1 << 30) / bytes
 }
 
 pub(crate) fn histogram() -> Histogram<u64> {

@@ -12,7 +12,7 @@ use crate::contest::{Entrant, Slice, Watch, Work};
 use crate::device::DeviceMeter;
 use crate::environment::require_device_reads;
 use crate::error::BenchError;
-use crate::recorder::Recorder;
+use crate::recorder::{Recorder, per_gib};
 use crate::reference::available;
 use crate::usage::Meter;
 
@@ -155,7 +155,7 @@ impl Work for Repeated {
             require_device_reads(from_devices, bytes)?;
         }
 
-        let cpu_seconds_per_gib = slice.cpu_seconds * f64::from(1 << 30) / bytes as f64;
+        let cpu_seconds_per_gib = per_gib(slice.cpu_seconds, bytes as f64);
         self.recorder.record_usage(slice.units, bytes, &[cpu_seconds_per_gib], usage);
         self.recorder.record_device(bytes, device);
         Ok(slice)

@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -20,12 +20,13 @@ use super::producer::{Limit, Produced, Producer};
 use super::readers::Tail;
 use super::source::Source;
 use super::spec::{SyncPolicy, Workload};
+use super::threads::{Team, in_parallel, join};
 use super::verify::{Totals, verify};
 use super::writeback::Writeback;
 use crate::contest::{Latency, Slice, Unit, Watch, Work};
 use crate::device::{DeviceMeter, DeviceWork};
 use crate::error::BenchError;
-use crate::recorder::Recorder;
+use crate::recorder::{Recorder, per_gib};
 use crate::usage::{Meter, Usage, page_cache_bytes};
 
 /// The length of a pass that gives the rate of a disk without a repetition.
@@ -246,8 +247,7 @@ impl Driver {
                 None => producer.run(start),
             }
         };
-        // `None` cancels the threads.
-        let start: OnceLock<Option<Instant>> = OnceLock::new();
+        let team = Team::default();
         thread::scope(|scope| {
             let running = feed
                 .map(|feed| Consumers::start(scope, feed, partitions, consumers, Duration::ZERO))
@@ -255,22 +255,17 @@ impl Driver {
             let dirs = self.partition_dirs(partitions.len());
             let _writeback = job.needs_writeback().then(|| Writeback::start(scope, dirs)).transpose()?;
 
-            let (run, start) = (&run, &start);
-            let spawn = |thread| {
-                thread::Builder::new().spawn_scoped(scope, move || start.wait().map(|at| run(thread, at)))
-            };
-            let others: Result<Vec<_>, _> = (1..threads + job.readers).map(spawn).collect();
-            let others = others.inspect_err(|_| _ = start.set(None));
-            let others = others.map_err(BenchError::io("start a producer thread for", &self.shared.dir))?;
+            let run = &run;
+            let spawn = |thread| team.spawn(scope, move |start| run(thread, start));
+            let others = (1..threads + job.readers).map(spawn).collect::<Result<Vec<_>, _>>()?;
+
             watch.time(|| {
-                let now = Instant::now();
-                _ = start.set(Some(now));
                 // The readers must also stop after a panic, or the scope would wait for them forever.
-                let own = catch_unwind(AssertUnwindSafe(|| run(0, now)));
+                let own = catch_unwind(AssertUnwindSafe(|| run(0, team.start())));
                 tail.finish();
                 produced.merge(own.unwrap_or_else(|panic| resume_unwind(panic))?);
                 for other in others {
-                    produced.merge(join(other).transpose()?.unwrap_or_default());
+                    produced.merge(join(other)?);
                 }
                 if let Some(running) = running {
                     produced.delivery = running.finish(produced.totals)?;
@@ -336,33 +331,9 @@ fn append_next(source: &Source, partition: &dyn Partition, totals: &mut Totals) 
     partition.append(BytesMut::from(&batch[..]))
 }
 
-/// Runs a step for `0..count` on up to 64 threads, so that the syncs of many partitions overlap.
-pub(super) fn in_parallel<T: Send>(
-    count: usize,
-    step: impl Fn(usize) -> Result<T, BenchError> + Sync,
-) -> Result<Vec<T>, BenchError> {
-    let size = count.div_ceil(64);
-    let chunk = |first: usize| (first..count.min(first + size)).map(&step).collect::<Result<Vec<T>, _>>();
-    thread::scope(|scope| {
-        let spawn =
-            |first| thread::Builder::new().spawn_scoped(scope, move || chunk(first)).map_err(|_| first);
-        let others: Vec<_> = (size..count).step_by(size).map(spawn).collect();
-        let mut results = chunk(0)?;
-        for other in others {
-            // A chunk that did not get a thread runs on this one.
-            results.extend(other.map_or_else(chunk, join)?);
-        }
-        Ok(results)
-    })
-}
-
-pub(super) fn join<T>(handle: thread::ScopedJoinHandle<'_, T>) -> T {
-    handle.join().unwrap_or_else(|panic| resume_unwind(panic))
-}
-
 impl Work for Driver {
     fn check(&mut self) -> Result<u64, BenchError> {
-        let totals = self.with_partitions(1, |partitions| {
+        self.with_partitions(1, |partitions| {
             let mut totals = Totals::default();
             for partition in partitions {
                 (0..self.shared.source.len())
@@ -372,7 +343,7 @@ impl Work for Driver {
             }
             Ok(totals)
         })?;
-        Ok(totals.crc_sum.into())
+        Ok(self.shared.source.hash())
     }
 
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
@@ -405,7 +376,7 @@ impl Work for Driver {
 
         let bytes = produced.totals.bytes;
         if let Some(usage) = usage.into_iter().reduce(Usage::plus) {
-            let cpu_seconds_per_gib = slice.cpu_seconds * f64::from(1 << 30) / bytes as f64;
+            let cpu_seconds_per_gib = per_gib(slice.cpu_seconds, bytes as f64);
             self.recorder.record_usage(slice.units, bytes, &[cpu_seconds_per_gib], usage);
             self.recorder.record_latencies(&produced.latencies);
             self.recorder.record_delivery(produced.delivery, usage.device_reads);

@@ -1,4 +1,4 @@
-//! The folder of one pass.
+//! The folder of one pass or continuous run.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
@@ -13,14 +13,19 @@ pub(crate) fn with_folder<T>(
     folder: &Path,
     work: impl FnOnce() -> Result<T, BenchError>,
 ) -> Result<T, BenchError> {
-    let parent = folder.parent().expect("the folder is in the working directory");
     names.create_dir_all(folder)?;
 
     let result = catch_unwind(AssertUnwindSafe(work));
 
-    // The sync keeps the cost of the removal out of the next candidate's slice.
-    let removed = names.remove_dir_all(folder).and_then(|()| names.sync_dir(parent));
+    let removed = remove_folder(names, folder);
     let value = result.unwrap_or_else(|panic| resume_unwind(panic))?;
     removed?;
     Ok(value)
+}
+
+/// Removes `folder`. A sync keeps the cost of that out of the next candidate's slice.
+pub(super) fn remove_folder(names: &dyn Namespace, folder: &Path) -> Result<(), BenchError> {
+    let parent = folder.parent().expect("the folder is in the working directory");
+    names.remove_dir_all(folder)?;
+    Ok(names.sync_dir(parent)?)
 }

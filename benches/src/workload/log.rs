@@ -34,8 +34,7 @@ pub(super) fn opener(backend: Arc<dyn Backend>, job: &Job) -> Opener {
     Box::new(move |dir: &Path| {
         let mut options = OpenOptions::new(backend.clone());
         if tasks {
-            options.scheduler =
-                ThreadScheduler::start().map_err(BenchError::io("start a thread for", dir))?;
+            options.scheduler = ThreadScheduler::start().map_err(BenchError::Thread)?;
         }
         Ok(Box::new(LogPartition::open(dir, options, replay)?))
     })

@@ -14,6 +14,7 @@ mod readers;
 mod replay;
 mod source;
 mod spec;
+mod threads;
 mod verify;
 mod with_space;
 mod writeback;

@@ -7,11 +7,11 @@ use futures::executor::block_on;
 use futures::stream::{FuturesUnordered, TryStreamExt};
 use rustix::time::ClockId;
 
-use super::driver::in_parallel;
 use super::partition::Partition;
 use super::readers::Tail;
 use super::source::Source;
 use super::spec::SyncPolicy;
+use super::threads::in_parallel;
 use super::verify::Totals;
 use crate::contest::cpu_time;
 use crate::error::BenchError;
@@ -102,17 +102,12 @@ impl Producer<'_> {
 
     /// Syncs if the policy requires it. Returns `false` in the middle of a sync period, where a pass must not end.
     fn sync_if_due(&mut self, last_sync: &mut Instant) -> Result<bool, BenchError> {
-        let due = match self.sync {
-            SyncPolicy::Never | SyncPolicy::AtEnd => return Ok(true),
-            SyncPolicy::EveryAppend => true,
-            SyncPolicy::EveryBatches(count) => self.unsynced >= count.get() as usize,
-            SyncPolicy::Interval(interval) => last_sync.elapsed() >= interval,
-        };
+        let due = self.sync.is_due(self.unsynced as u64, || last_sync.elapsed());
         if due {
             self.sync()?;
             *last_sync = Instant::now();
         }
-        Ok(due)
+        Ok(due || matches!(self.sync, SyncPolicy::Never | SyncPolicy::AtEnd))
     }
 
     fn is_done(&self, start: Instant, period_ended: bool) -> bool {

@@ -47,6 +47,11 @@ impl Source {
         self.0.len()
     }
 
+    /// Returns the hash that the candidates of a row must agree on. Each verifies its files against these batches.
+    pub(super) fn hash(&self) -> u64 {
+        self.0.iter().map(|batch| stored_crc(batch)).fold(0, u32::wrapping_add).into()
+    }
+
     pub(super) fn mean_bytes(&self) -> usize {
         self.0.iter().map(Bytes::len).sum::<usize>() / self.len()
     }

@@ -135,6 +135,19 @@ pub(crate) enum SyncPolicy {
     Interval(Duration),
 }
 
+impl SyncPolicy {
+    /// Returns whether a producer with `unsynced` batches must sync. Only an interval reads the time `since_sync`.
+    #[inline]
+    pub(super) fn is_due(self, unsynced: u64, since_sync: impl FnOnce() -> Duration) -> bool {
+        match self {
+            SyncPolicy::Never | SyncPolicy::AtEnd => false,
+            SyncPolicy::EveryAppend => true,
+            SyncPolicy::EveryBatches(count) => unsynced >= count.get().into(),
+            SyncPolicy::Interval(interval) => since_sync() >= interval,
+        }
+    }
+}
+
 impl FromStr for SyncPolicy {
     type Err = BenchError;
 

@@ -6,11 +6,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::thread::{self, Scope};
+use std::thread::Scope;
 use std::time::Duration;
 
 use kseg_io_backends::{Advice, Backend, IoError, Op, OpenHow, StdBackend};
 
+use super::threads::spawn;
 use crate::error::BenchError;
 
 /// The time between two visits of a partition. A default slice has about ten.
@@ -28,7 +29,6 @@ impl Writeback {
         scope: &'scope Scope<'scope, '_>,
         dirs: Vec<PathBuf>,
     ) -> Result<Writeback, BenchError> {
-        let first = dirs.first().cloned().unwrap_or_default();
         let (running, ended) = mpsc::channel();
         let run = move || {
             let backend = StdBackend::default();
@@ -48,9 +48,7 @@ impl Writeback {
             }
         };
 
-        thread::Builder::new()
-            .spawn_scoped(scope, run)
-            .map_err(BenchError::io("start a thread for", &first))?;
+        spawn(scope, run)?;
         Ok(Writeback { _running: running })
     }
 }

@@ -82,7 +82,7 @@ impl Sender {
 
         thread::scope(|scope| {
             let receiver = thread::Builder::new().spawn_scoped(scope, move || receive(client, inspect));
-            let receiver = receiver.map_err(BenchError::socket("start a thread for"))?;
+            let receiver = receiver.map_err(BenchError::Thread)?;
 
             watch.time(move || {
                 let sent = repeat(at_least, || self.send_segment(&server));

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::thread::{self, Scope, ScopedJoinHandle};
+use std::thread::{Scope, ScopedJoinHandle};
 use std::time::Duration;
 
 use super::feed::Feed;
@@ -11,8 +11,8 @@ use super::receiver::{confirm, receive};
 use super::sender::serve;
 use crate::error::BenchError;
 use crate::recorder::Delivery;
-use crate::workload::driver::join;
 use crate::workload::partition::Partition;
+use crate::workload::threads::{join, spawn};
 use crate::workload::verify::Totals;
 
 /// Running consumers. Dropping them ends the feed, so that their threads also stop after a producer has failed.
@@ -68,13 +68,6 @@ impl Drop for Consumers<'_> {
     fn drop(&mut self) {
         self.feed.tail.finish();
     }
-}
-
-pub(in crate::workload) fn spawn<'scope, T: Send + 'scope>(
-    scope: &'scope Scope<'scope, '_>,
-    run: impl FnOnce() -> T + Send + 'scope,
-) -> Result<ScopedJoinHandle<'scope, T>, BenchError> {
-    thread::Builder::new().spawn_scoped(scope, run).map_err(BenchError::socket("start a thread for"))
 }
 
 /// Returns the broker's end and the consumer's end of a new connection.

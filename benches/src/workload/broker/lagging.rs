@@ -10,16 +10,16 @@ use std::time::{Duration, Instant};
 use procfs_core::FromRead;
 use procfs_core::process::Io;
 
-use super::consumers::{connect_error, socket_pair, spawn};
+use super::consumers::{connect_error, socket_pair};
 use super::feed::Feed;
 use super::frame::{BatchInfo, FETCH_BYTES, Header, encode_skip};
 use super::receiver::{confirm, receive};
 use crate::error::{BenchError, expect};
 use crate::reference::offset_count;
 use crate::series::LaggingConsumer;
-use crate::workload::driver::join;
 use crate::workload::partition::{Boundary, Fetch, Partition};
 use crate::workload::source::Source;
+use crate::workload::threads::{join, spawn};
 use crate::workload::verify::Totals;
 
 /// The pause after a visit of all partitions without a fetch.

@@ -12,7 +12,7 @@ mod receiver;
 mod rolling;
 mod sender;
 
-pub(super) use self::consumers::{Consumers, connect_error, spawn};
+pub(super) use self::consumers::{Consumers, connect_error};
 pub(super) use self::feed::Feed;
 pub(super) use self::frame::ns_after;
 pub(super) use self::lagging::Lagging;

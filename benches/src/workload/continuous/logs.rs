@@ -22,8 +22,7 @@ impl Logs {
         let mut lanes = Vec::new();
         for topic in topics {
             // As in a broker, a background thread syncs sealed segments and deletes files.
-            let scheduler =
-                ThreadScheduler::start().map_err(BenchError::io("start a thread for", &topic.dirs[0]))?;
+            let scheduler = ThreadScheduler::start().map_err(BenchError::Thread)?;
             let mut partitions = Vec::new();
             for dir in &topic.dirs {
                 let mut options = OpenOptions::new(backend.clone());

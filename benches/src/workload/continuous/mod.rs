@@ -10,6 +10,7 @@ mod load;
 mod logs;
 mod monitor;
 mod reads;
+mod recording;
 mod run;
 mod session;
 mod settle;

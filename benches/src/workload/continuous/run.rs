@@ -2,28 +2,27 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kseg_io_backends::Backend;
 use parking_lot::Mutex;
 
 use super::load::{Load, Reader, Subject, Topic};
+use super::recording::Recording;
 use super::session::Session;
-use super::timeline::{Period, Schedule, Tally, Timeline};
+use super::timeline::{Schedule, Timeline};
 use super::writer::{GRACE, Writer, Written};
 use super::{consumer, eviction, monitor, settle};
 use crate::bench::Bench;
-use crate::contest::{Latency, Slice, Unit, Work};
-use crate::device::{DeviceMeter, DeviceWork};
+use crate::contest::{Slice, Work};
+use crate::device::DeviceMeter;
 use crate::error::BenchError;
 use crate::recorder::Recorder;
-use crate::series::{Point, Series};
-use crate::usage::{Meter, Usage, page_cache_bytes};
-use crate::workload::driver::join;
-use crate::workload::source::stored_crc;
+use crate::usage::{Meter, page_cache_bytes};
 use crate::workload::spec::SyncPolicy;
+use crate::workload::threads::{Team, join};
 use crate::workload::writeback::Writeback;
 
 const WARM_UP_MAX: Duration = Duration::from_millis(400);
@@ -41,17 +40,6 @@ pub(super) struct Continuous {
     session: Option<Session>,
     kept_bytes_max: u64,
     recorder: Recorder,
-}
-
-/// The raw measurements of a run. Timelines and results are indexed by lane.
-pub(super) struct Recording {
-    pub(super) series: Series,
-    pub(super) timelines: Vec<Timeline>,
-    pub(super) written: Vec<Vec<Written>>,
-    /// The delays of a store's tailing consumer, if there is one.
-    pub(super) delays: Option<Tally>,
-    pub(super) usage: Usage,
-    pub(super) device: DeviceWork,
 }
 
 impl Continuous {
@@ -100,13 +88,15 @@ impl Continuous {
             return Err(BenchError::Stopped);
         }
 
-        let (mut series, slices) = self.summarise(recording, &session.layout, schedule);
+        self.record_trend_and_reads(&mut recording);
+        let slices = recording.summarise(&session.layout, schedule, &mut self.recorder);
+
         if self.load.stays_open && session.stored_bytes() <= self.kept_bytes_max {
             self.session = Some(session);
         } else {
+            let series = self.recorder.series.last_mut().expect("the summary has added a series");
             series.compacted_records = session.close(&*self.backend)?;
         }
-        self.recorder.series.push(series);
         Ok(slices)
     }
 
@@ -124,50 +114,21 @@ impl Continuous {
         Ok(session)
     }
 
-    /// Adds a run to the details, and returns its series and its windows.
-    fn summarise(
-        &mut self,
-        mut recording: Recording,
-        layout: &[Topic],
-        schedule: Schedule,
-    ) -> (Series, Vec<Slice>) {
-        recording.timelines.iter_mut().for_each(Timeline::finish);
-        let usage = recording.usage;
-        let bytes =
-            recording.timelines.iter().flat_map(|timeline| &timeline.steps).map(|step| step.bytes).sum();
-        self.recorder.record_device(bytes, recording.device);
-        self.recorder.record_appends(recording.timelines[0].measured.latency_ns.clone());
-        let workload = &layout[0].lane.job.workload;
+    fn record_trend_and_reads(&mut self, recording: &mut Recording) {
+        let workload = &self.load.lanes[0].job.workload;
         let syncs_in_background =
             self.load.subject == Subject::Store && matches!(workload.sync, SyncPolicy::Interval(_));
         if workload.rate.is_some() && !syncs_in_background {
             self.recorder.record_trend(recording.timelines[0].trend);
         }
-        if let Some(delays) = recording.delays.take() {
-            recording.series.delivery_p99_us = Some(delays.percentile_us(99.0));
-            self.recorder.record_delays(Some(delays.latency_ns));
-        }
 
         let writers = &mut recording.written[0];
         let reads = writers.iter().flat_map(|written| &written.read_ns).map(|ns| ns.len()).sum();
         let elapsed = writers.iter().map(|written| written.elapsed).max().unwrap_or_default();
-        self.recorder.record_read_rate(reads, elapsed, usage);
+        self.recorder.record_read_rate(reads, elapsed, recording.usage);
         for written in writers {
             self.recorder.record_reads(written.read_ns.take());
         }
-        let (series, slices) = recording.summarise(layout, schedule);
-
-        let cpu_seconds_per_gib = |points: &[Point]| {
-            let cpu: f64 = points.iter().map(|point| point.cpu_cores).sum();
-            let bytes: f64 = points.iter().map(|p| p.bytes_per_second + p.neighbour_bytes_per_second).sum();
-            (bytes > 0.0).then(|| cpu * f64::from(1 << 30) / bytes)
-        };
-        let windows = series.points[schedule.ramp_steps..].chunks(schedule.window_steps);
-        let cpu: Vec<_> = windows.filter_map(cpu_seconds_per_gib).collect();
-        let unit_bytes =
-            if layout[0].lane.job.unit() == Unit::Bytes { 1 } else { layout[0].source.largest() };
-        self.recorder.record_usage(bytes / unit_bytes as u64, bytes, &cpu, usage);
-        (series, slices)
     }
 
     /// Runs the producers and a maintenance thread, while this thread observes them.
@@ -177,36 +138,29 @@ impl Continuous {
         let timelines: Vec<_> = layout.iter().map(|_| Mutex::new(Timeline::new(schedule))).collect();
         let backlog = consumer::write_backlog(topics, &layout[0], schedule)?;
         eviction::prefill(topics, &layout[0], schedule.after(schedule.steps))?;
-        let (failed, start) = (AtomicBool::new(false), OnceLock::new());
-        // Relaxed: the flags publish no other data.
-        let stopped = || failed.load(Ordering::Relaxed) || self.stop.load(Ordering::Relaxed);
-        let fail = |_: &BenchError| failed.store(true, Ordering::Relaxed);
-        let writer = |lane: usize, producer: usize| {
-            let (topic, timeline, duration) =
-                (&layout[lane], &timelines[lane], schedule.after(schedule.steps));
-            let start = *start.wait();
-            let earlier = &session.appended[lane][producer];
-            let is_last = !self.load.stays_open;
-            Writer {
-                topics,
-                topic,
-                lane,
-                producer,
-                earlier,
-                is_last,
-                timeline,
-                start,
-                duration,
-                grace: if lane == 0 { GRACE } else { Duration::ZERO },
-                stopped: &stopped,
-            }
+
+        let team = Team::default();
+        // Relaxed: the flag publishes no other data.
+        let stopped = || team.has_failed() || self.stop.load(Ordering::Relaxed);
+        let writer = |lane: usize, producer: usize, start| Writer {
+            topics,
+            topic: &layout[lane],
+            lane,
+            producer,
+            earlier: &session.appended[lane][producer],
+            is_last: !self.load.stays_open,
+            timeline: &timelines[lane],
+            start,
+            duration: schedule.after(schedule.steps),
+            stopped: &stopped,
+            grace: if lane == 0 { GRACE } else { Duration::ZERO },
         };
-        let write = |lane, producer| match backlog.filter(|_| lane == 0) {
-            Some(batches) => consumer::catch_up(&writer(lane, producer), batches).inspect_err(fail),
-            None => writer(lane, producer).run().inspect_err(fail),
+        let write = |lane, producer, start| match backlog.filter(|_| lane == 0) {
+            Some(batches) => consumer::catch_up(&writer(lane, producer, start), batches),
+            None => writer(lane, producer, start).run(),
         };
-        let tail = |lane| consumer::tail(&writer(lane, 0), schedule).inspect_err(fail);
-        let no_thread = |error| BenchError::io("start a thread for", &self.dir)(error);
+        let tail = |lane, start| consumer::tail(&writer(lane, 0, start), schedule);
+
         let device = DeviceMeter::start(&self.dir);
         let meter = Meter::start();
         let (series, written, delays) = thread::scope(|scope| {
@@ -215,24 +169,22 @@ impl Continuous {
             let _writeback = writeback.transpose()?;
 
             let (rolled, rolls) = mpsc::sync_channel(1);
-            let maintain = move || rolls.iter().try_for_each(|()| topics.maintain()).inspect_err(fail);
-            let maintenance = thread::Builder::new().spawn_scoped(scope, maintain).map_err(no_thread)?;
+            let maintenance =
+                team.spawn(scope, move |_| rolls.iter().try_for_each(|()| topics.maintain()))?;
             let spawn_lane = |(lane, topic): (usize, &Topic)| {
-                let spawn =
-                    |producer| thread::Builder::new().spawn_scoped(scope, move || write(lane, producer));
+                let spawn = |producer| team.spawn(scope, move |start| write(lane, producer, start));
                 (0..topic.lane.job.workload.producers).map(spawn).collect::<Result<Vec<_>, _>>()
             };
-            let writers: Result<Vec<_>, _> = layout.iter().enumerate().map(spawn_lane).collect();
-            let writers = writers.map_err(no_thread).inspect_err(fail);
+            let writers = layout.iter().enumerate().map(spawn_lane).collect::<Result<Vec<_>, _>>()?;
             let tailed = layout.iter().position(|topic| topic.lane.reader == Some(Reader::Tailing));
-            let tailing = tailed.map(|lane| thread::Builder::new().spawn_scoped(scope, move || tail(lane)));
-            let tailing = tailing.transpose().map_err(no_thread).inspect_err(fail);
-            let series =
-                monitor::observe(layout, schedule, *start.get_or_init(Instant::now), &rolled, &stopped);
+            let tailing = tailed.map(|lane| team.spawn(scope, move |start| tail(lane, start))).transpose()?;
+
+            let series = monitor::observe(layout, schedule, team.start(), &rolled, &stopped);
             drop(rolled);
-            let written = writers?.into_iter().map(|lane| lane.into_iter().map(join).collect());
+
+            let written = writers.into_iter().map(|lane| lane.into_iter().map(join).collect());
             let written = written.collect::<Result<Vec<Vec<_>>, BenchError>>()?;
-            let delays = tailing?.map(join).transpose()?;
+            let delays = tailing.map(join).transpose()?;
             join(maintenance).map(|()| (series, written, delays))
         })?;
         let usage = meter.stop();
@@ -248,54 +200,9 @@ impl Continuous {
     }
 }
 
-impl Recording {
-    pub(super) fn summarise(self, layout: &[Topic], schedule: Schedule) -> (Series, Vec<Slice>) {
-        let Recording { mut series, timelines, written, .. } = self;
-        let (measured, neighbours) = (&timelines[0], &timelines[1..]);
-        let (step, duration) = (schedule.step.as_secs_f64(), schedule.after(schedule.steps).as_secs_f64());
-        for (index, point) in series.points.iter_mut().enumerate() {
-            let Period { bytes, latency, .. } = measured.steps[index];
-            point.bytes_per_second = bytes as f64 / step;
-            point.neighbour_bytes_per_second =
-                neighbours.iter().map(|n| n.steps[index].bytes).sum::<u64>() as f64 / step;
-            (point.p50_us, point.p99_us) = latency.map(|latency| (latency.p50_us, latency.p99_us)).unzip();
-            point.max_us = latency.map(|latency| latency.max_us);
-        }
-        let elapsed = written[0].iter().map(|written| written.elapsed.as_secs_f64()).fold(duration, f64::max);
-        series.bytes_per_second = measured.steps.iter().map(|step| step.bytes).sum::<u64>() as f64 / elapsed;
-        (series.p99_us, series.max_us) = (measured.measured.percentile_us(99.0), measured.measured.max_us());
-        let shares = neighbours.iter().zip(&layout[1..]).filter_map(|(timeline, topic)| {
-            let batches: u64 = timeline.steps.iter().map(|step| step.batches).sum();
-            Some((batches as f64 / (topic.lane.job.workload.rate? * duration)).min(1.0))
-        });
-        series.neighbour_share = shares.reduce(f64::min);
-
-        let unit = layout[0].lane.job.unit();
-        let length = schedule.after(schedule.window_steps).as_secs_f64();
-        // In a window without a completed append, the next one has waited for at least that long.
-        let stalled = Latency { p50_us: length * 1e6, p99_us: length * 1e6, max_us: length * 1e6 };
-        let windows =
-            measured.windows.iter().zip(series.points[schedule.ramp_steps..].chunks(schedule.window_steps));
-        let mut slices: Vec<_> = windows
-            .map(|(window, points)| Slice {
-                units: if unit == Unit::Bytes { window.bytes } else { window.batches },
-                seconds: length,
-                cpu_seconds: (points.iter().map(|point| point.cpu_cores).sum::<f64>() * step).max(1e-6),
-                latency: (unit == Unit::Arrivals).then(|| window.latency.unwrap_or(stalled)),
-            })
-            .collect();
-        // Every window pays its share of the final sync. The median would ignore it in the last one alone.
-        let share = (elapsed - duration) / slices.len() as f64;
-        slices.iter_mut().for_each(|slice| slice.seconds += share);
-        (series, slices)
-    }
-}
-
 impl Work for Continuous {
-    /// Returns the hash of the measured writers' batches. All files are verified against them.
     fn check(&mut self) -> Result<u64, BenchError> {
-        let source = self.load.lanes[0].job.source()?;
-        Ok((0..source.len()).map(|index| stored_crc(source.get(index))).fold(0, u32::wrapping_add).into())
+        Ok(self.load.lanes[0].job.source()?.hash())
     }
 
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
@@ -325,6 +232,7 @@ impl Work for Continuous {
 #[cfg(test)]
 mod tests {
     use std::path::Path;
+    use std::time::Instant;
 
     use kseg_format::{Batch, Codec};
     use kseg_io_backends::{Call, Moment, Watched, open};

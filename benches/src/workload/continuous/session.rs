@@ -17,6 +17,7 @@ use super::topics::Topics;
 use super::verify;
 use crate::error::BenchError;
 use crate::filled::ScratchDir;
+use crate::workload::folder::remove_folder;
 
 /// The bytes after which a store overwrites both files of its journal instead of growing them.
 const JOURNAL_CYCLE_BYTES: usize = 12 << 20;
@@ -113,11 +114,7 @@ impl Session {
             compacted += verify::topic(backend, self.subject, topic, &appended.concat())?;
         }
 
-        // The sync keeps the cost of the removal out of the next candidate's slice.
-        backend.names().remove_dir_all(self.dir.path())?;
-        backend
-            .names()
-            .sync_dir(self.dir.path().parent().expect("the folder is in the working directory"))?;
+        remove_folder(backend.names(), self.dir.path())?;
         Ok(compacted)
     }
 }

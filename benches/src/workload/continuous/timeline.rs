@@ -136,6 +136,10 @@ impl Timeline {
         }
     }
 
+    pub(super) fn has_bytes(&self) -> bool {
+        self.steps.iter().chain([&self.step.period]).any(|step| step.bytes > 0)
+    }
+
     pub(super) fn finish(&mut self) {
         while self.steps.len() < self.schedule.steps {
             self.end_step();

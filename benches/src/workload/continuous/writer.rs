@@ -53,8 +53,11 @@ impl Writer<'_> {
         let (mut done, mut synced, mut last_sync) = (0, 0, Duration::ZERO);
         let mut reads = Reads::of(self.topic, self.producer);
         let mut queued = Vec::new();
+        let durable = sync == SyncPolicy::EveryAppend;
+        let is_left_to_topics = matches!(sync, SyncPolicy::Interval(_)) && self.topics.syncs_at_intervals();
+        let syncs_itself = !durable && !is_left_to_topics;
+
         while let Some(begin) = self.wait_for(done) {
-            let durable = sync == SyncPolicy::EveryAppend;
             // One sync serves all batches that have queued.
             let count = if durable { self.overdue(done, self.start.elapsed()).max(1) } else { 1 };
             let turn = (done % batches.len() as u64) as usize;
@@ -80,14 +83,7 @@ impl Writer<'_> {
                 )?;
             }
 
-            let sync_is_due = match sync {
-                SyncPolicy::EveryBatches(batches) => done + count - synced >= batches.get().into(),
-                SyncPolicy::Interval(interval) if !self.topics.syncs_at_intervals() => {
-                    self.start.elapsed() >= last_sync + interval
-                }
-                _ => false,
-            };
-            if sync_is_due {
+            if syncs_itself && sync.is_due(done + count - synced, || self.start.elapsed() - last_sync) {
                 let written = (synced..done + count).take(batches.len());
                 self.sync(written.map(|number| batches[(number % batches.len() as u64) as usize].0))?;
                 (synced, last_sync) = (done + count, self.start.elapsed());
@@ -111,7 +107,7 @@ impl Writer<'_> {
 
         self.record_backlog(done);
         // In a store that stays open, checkpoints move the durable records to their segments during the slices.
-        let is_durable_already = sync == SyncPolicy::EveryAppend && !self.is_last;
+        let is_durable_already = durable && !self.is_last;
         if sync != SyncPolicy::Never && !is_durable_already {
             self.sync(batches.iter().map(|(partition, _)| *partition))?;
         }

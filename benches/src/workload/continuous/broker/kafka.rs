@@ -7,7 +7,6 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use std::{slice, thread};
@@ -21,13 +20,13 @@ use crate::error::{BenchError, expect};
 use crate::jvm::Jvm;
 use crate::reference::offset_count;
 use crate::usage::{Meter, Usage};
-use crate::workload::broker::{confirm, connect_error, ns_after, receive, spawn};
+use crate::workload::broker::{confirm, connect_error, ns_after, receive};
 use crate::workload::continuous::load::Subject;
-use crate::workload::continuous::run::Recording;
+use crate::workload::continuous::recording::Recording;
 use crate::workload::continuous::session::Appended;
 use crate::workload::continuous::timeline::Timeline;
 use crate::workload::continuous::{monitor, verify};
-use crate::workload::driver::join;
+use crate::workload::threads::{Team, join, spawn};
 use crate::workload::verify::Totals;
 
 pub(super) struct Kafka {
@@ -71,9 +70,8 @@ impl Kafka {
         let (topic, schedule) = (&turn.topic, turn.schedule);
         let batch = topic.source.get(0);
         let offsets = turn.fill.iter().map(|&batches| batches as u64 * offset_count(batch)).collect();
-        // Relaxed: the flag publishes no other data.
-        let has_failed = AtomicBool::new(false);
-        let stopped = || has_failed.load(Ordering::Relaxed);
+        let team = Team::default();
+        let stopped = || team.has_failed();
 
         let device = DeviceMeter::start(&turn.root);
         let meter = Meter::start();
@@ -88,7 +86,7 @@ impl Kafka {
             let receiver = spawn(scope, move || receive(socket, offsets, counted_from_ns))?;
 
             let command = format!("broker-run\t{start_ns}\t{}\t{}", schedule.step.as_nanos(), schedule.steps);
-            let answer = self.jvm.call(&command).inspect_err(|_| has_failed.store(true, Ordering::Relaxed));
+            let answer = team.note(self.jvm.call(&command));
 
             let batches = answer.as_ref().map_or(0, |answer| answer[0]);
             let appended = Totals { bytes: batches * batch.len() as u64, ..Totals::default() };

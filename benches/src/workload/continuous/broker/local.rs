@@ -1,9 +1,7 @@
 //! A broker in this process: `kseg-log` or the bare loop on one backend.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::Instant;
 use std::{slice, thread};
 
 use kseg_io_backends::Backend;
@@ -14,15 +12,15 @@ use super::served::Served;
 use crate::device::DeviceMeter;
 use crate::error::BenchError;
 use crate::usage::Meter;
-use crate::workload::broker::{Consumers, Lagging, spawn};
+use crate::workload::broker::{Consumers, Lagging};
 use crate::workload::continuous::load::Subject;
-use crate::workload::continuous::run::Recording;
+use crate::workload::continuous::recording::Recording;
 use crate::workload::continuous::session::Appended;
 use crate::workload::continuous::timeline::Timeline;
 use crate::workload::continuous::topics::Topics;
 use crate::workload::continuous::writer::{GRACE, Writer};
 use crate::workload::continuous::{monitor, verify};
-use crate::workload::driver::join;
+use crate::workload::threads::{Team, join, spawn};
 use crate::workload::verify::Totals;
 
 pub(super) struct Local {
@@ -37,7 +35,7 @@ impl Broker for Local {
 
     fn run(&self, turn: &Turn<'_>) -> Result<Observed, BenchError> {
         let served = Box::new(Served::open(&self.backend, self.subject, turn)?);
-        let run = Run { served: &served, turn, has_failed: AtomicBool::new(false) };
+        let run = Run { served: &served, turn, team: Team::default() };
         let observed = run.with_retention();
 
         let closed = served.close();
@@ -55,20 +53,12 @@ impl Broker for Local {
 struct Run<'a> {
     served: &'a Served,
     turn: &'a Turn<'a>,
-    /// Relaxed, because it publishes no other data.
-    has_failed: AtomicBool,
+    team: Team,
 }
 
 impl Run<'_> {
     fn is_stopped(&self) -> bool {
-        self.has_failed.load(Ordering::Relaxed)
-            || self.served.feed.has_lost_subscriber()
-            || self.turn.is_stopped()
-    }
-
-    /// Stops the other threads if `result` is an error.
-    fn stop_on_error<T>(&self, result: Result<T, BenchError>) -> Result<T, BenchError> {
-        result.inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
+        self.team.has_failed() || self.served.feed.has_lost_subscriber() || self.turn.is_stopped()
     }
 
     /// Fills the logs and measures, while another thread applies retention.
@@ -77,7 +67,7 @@ impl Run<'_> {
             let (running, ended) = mpsc::channel::<()>();
             let retention = spawn(scope, move || {
                 while ended.recv_timeout(RETENTION_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                    self.stop_on_error(self.served.maintain())?;
+                    self.team.note(self.served.maintain())?;
                 }
                 Ok::<_, BenchError>(())
             })?;
@@ -127,7 +117,7 @@ impl Run<'_> {
         let meter = Meter::start();
         let (mut series, written, delivery, lagged) = thread::scope(|scope| {
             let consumers = Consumers::start(scope, feed, partitions, job.workload.consumers, ramp)?;
-            let start = Instant::now();
+            let start = self.team.start();
 
             let start_writer = |(producer, earlier)| {
                 let writer = Writer {
@@ -143,15 +133,13 @@ impl Run<'_> {
                     grace: GRACE,
                     stopped: &stopped,
                 };
-                self.stop_on_error(spawn(scope, move || self.stop_on_error(writer.run())))
+                self.team.spawn(scope, move |_| writer.run())
             };
             let writers = earlier.iter().enumerate().map(start_writer).collect::<Result<Vec<_>, _>>()?;
 
             let lagging = &lagging;
-            let lag =
-                move || self.stop_on_error(lagging.run(&|| start.elapsed() >= duration || self.is_stopped()));
-            let lagged =
-                self.stop_on_error(job.has_lagging_consumer.then(|| spawn(scope, lag)).transpose())?;
+            let lag = move |_| lagging.run(&|| start.elapsed() >= duration || self.is_stopped());
+            let lagged = job.has_lagging_consumer.then(|| self.team.spawn(scope, lag)).transpose()?;
 
             // Retention has its own timer, because the monitor reports only the rolls of the first partition.
             let (rolled, _) = mpsc::sync_channel(0);

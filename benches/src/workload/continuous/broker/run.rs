@@ -10,17 +10,14 @@ use kseg_io_backends::Backend;
 use super::load::BrokerLoad;
 use super::sizes::Sizes;
 use crate::bench::Bench;
-use crate::contest::{Slice, Unit, Work};
+use crate::contest::{Slice, Work};
 use crate::error::BenchError;
 use crate::recorder::{Delivery, Recorder};
-use crate::series::Point;
-use crate::usage::Usage;
 use crate::workload::continuous::load::{Lane, Topic};
-use crate::workload::continuous::run::Recording;
+use crate::workload::continuous::recording::Recording;
 use crate::workload::continuous::timeline::Schedule;
 use crate::workload::folder::with_folder;
 use crate::workload::job::Job;
-use crate::workload::source::{record_count, stored_crc};
 
 /// The time between two applications of retention to all partitions.
 pub(super) const RETENTION_INTERVAL: Duration = Duration::from_millis(100);
@@ -122,61 +119,25 @@ impl Steady {
             return Err(BenchError::Stopped);
         }
 
-        let topic = turn.topic;
-        Ok(self.summarise(observed?, &topic, schedule))
-    }
+        let Observed { mut recording, delivery } = observed?;
+        let has_appended = recording.timelines[0].has_bytes();
+        self.recorder.record_delivery(delivery, recording.usage.device_reads.filter(|_| has_appended));
 
-    /// Adds a turn to the details, and returns its windows.
-    fn summarise(&mut self, observed: Observed, topic: &Topic, schedule: Schedule) -> Vec<Slice> {
-        let Observed { mut recording, delivery } = observed;
-        let job = &topic.lane.job;
         // The growth of the page cache says nothing about logs that were already full.
-        let usage = Usage { page_cache: None, ..recording.usage };
-
-        let timeline = &mut recording.timelines[0];
-        timeline.finish();
-        let bytes = timeline.steps.iter().map(|step| step.bytes).sum();
-        let batches: u64 = timeline.steps.iter().map(|step| step.batches).sum();
-        if job.unit() != Unit::Records {
-            self.recorder.record_appends(timeline.measured.latency_ns.clone());
-        }
-        self.recorder.record_device(bytes, recording.device);
-        self.recorder.record_delivery(delivery, usage.device_reads.filter(|_| bytes > 0));
-
-        let (series, mut slices) = recording.summarise(std::slice::from_ref(topic), schedule);
-        let source = &topic.source;
-        let records: u64 = (0..source.len()).map(|index| u64::from(record_count(source.get(index)))).sum();
-        let units = |batches: u64| {
-            if job.unit() == Unit::Records { batches * records / source.len() as u64 } else { batches }
-        };
-        for slice in &mut slices {
-            slice.units = units(slice.units);
-        }
-
-        let windows = series.points[schedule.ramp_steps..].chunks(schedule.window_steps);
-        let cpu: Vec<_> = windows.filter_map(cpu_seconds_per_gib).collect();
-        self.recorder.record_usage(units(batches), bytes, &cpu, usage);
-        self.recorder.series.push(series);
-        slices
+        recording.usage.page_cache = None;
+        Ok(recording.summarise(std::slice::from_ref(&turn.topic), schedule, &mut self.recorder))
     }
-}
-
-fn cpu_seconds_per_gib(points: &[Point]) -> Option<f64> {
-    let cpu: f64 = points.iter().map(|point| point.cpu_cores).sum();
-    let bytes: f64 = points.iter().map(|point| point.bytes_per_second).sum();
-    (bytes > 0.0).then(|| cpu * f64::from(1 << 30) / bytes)
 }
 
 impl Work for Steady {
-    /// Warms up the broker, and returns the hash of the batches. Each turn verifies its files against them.
+    /// Warms up the broker, and returns the hash of the batches.
     fn check(&mut self) -> Result<u64, BenchError> {
         let start = Instant::now();
         while start.elapsed() < self.broker.warm_up() {
             self.slice(WARM_UP_RUN)?;
         }
 
-        let source = self.load.job.source()?;
-        Ok((0..source.len()).map(|index| stored_crc(source.get(index))).fold(0, u32::wrapping_add).into())
+        Ok(self.load.job.source()?.hash())
     }
 
     /// Runs a warm-up or a trial of a bare loop, on small and empty logs. Its final sync keeps a trial from timing only the page cache.

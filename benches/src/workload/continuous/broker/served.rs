@@ -15,10 +15,10 @@ use crate::reference::Syncs;
 use crate::workload::broker::{Feed, RollingFiles};
 use crate::workload::continuous::load::{Subject, Topic};
 use crate::workload::continuous::topics::Topics;
-use crate::workload::driver::in_parallel;
 use crate::workload::log::LogPartition;
 use crate::workload::partition::Partition;
 use crate::workload::source::Source;
+use crate::workload::threads::in_parallel;
 
 pub(super) struct Served {
     pub(super) feed: Arc<Feed>,
@@ -35,7 +35,7 @@ impl Served {
         turn: &Turn<'_>,
     ) -> Result<Served, BenchError> {
         let Topic { lane, dirs, segment_bytes, retention_bytes, source, .. } = &turn.topic;
-        let scheduler = ThreadScheduler::start().map_err(BenchError::io("start a thread for", &turn.root))?;
+        let scheduler = ThreadScheduler::start().map_err(BenchError::Thread)?;
 
         let open = |index: usize| -> Result<Box<dyn Partition>, BenchError> {
             let dir = &dirs[index];
