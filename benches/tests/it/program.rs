@@ -1,5 +1,6 @@
 //! End-to-end tests of the kseg-bench program.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -458,6 +459,48 @@ fn the_baseline_can_be_an_old_report_that_the_run_replaces() {
     let done = Finished::run(flags, &[("report.json", &format!("\u{feff}{RECORDED}"))]);
     assert!(done.printed.contains("different measuring method") && done.printed.contains("too few rounds"));
     assert_eq!(done.json()["plan"]["rounds"], 1);
+}
+
+/// A run of one round with a store, a fixed rate and a skipped row, recorded by version 0.1.5.
+const RELEASED: &str = include_str!("../data/report-0.1.5.json");
+
+#[test]
+fn a_released_report_is_a_baseline() {
+    let flags = "--scenarios durable-1 --backends std --rounds 1 --seconds 0.002 --baseline old.json";
+
+    let json = Finished::run(flags, &[("old.json", RELEASED)]).json();
+
+    let changes = json["baseline"]["changes"].as_array().unwrap();
+    assert_eq!(changes.len(), 2, "std and the bare loop");
+    assert!(changes.iter().all(|change| change["before"]["median"].as_f64() > Some(0.0)), "{changes:?}");
+}
+
+#[test]
+fn rendering_a_released_report_keeps_every_field() {
+    let released: Value = serde_json::from_str(RELEASED).unwrap();
+
+    assert_same(&Finished::render(&released, "").json(), &released, "report");
+}
+
+/// Compares two documents. Parsing a number can change its last digit.
+fn assert_same(found: &Value, expected: &Value, path: &str) {
+    match (found, expected) {
+        (Value::Object(found), Value::Object(expected)) => {
+            assert_eq!(BTreeSet::from_iter(found.keys()), BTreeSet::from_iter(expected.keys()), "{path}");
+            for (key, value) in expected {
+                assert_same(&found[key], value, &format!("{path}.{key}"));
+            }
+        }
+        (Value::Array(found), Value::Array(expected)) if found.len() == expected.len() => {
+            for (found, expected) in found.iter().zip(expected) {
+                assert_same(found, expected, path);
+            }
+        }
+        _ => match found.as_f64().zip(expected.as_f64()) {
+            Some((found, expected)) => assert!((found - expected).abs() <= 1e-12 * expected.abs(), "{path}"),
+            None => assert_eq!(found, expected, "{path}"),
+        },
+    }
 }
 
 #[test]
