@@ -84,12 +84,12 @@ fn commit(log: &Log) {
 }
 
 fn fetch(log: &Log, offset: Offset, isolation: Isolation) -> Result<i64> {
-    Ok(log.read(offset, FETCH_BYTES.try_into()?, isolation, true)?.len().try_into()?)
+    Ok(log.read(offset, FETCH_BYTES, isolation, true)?.len().try_into()?)
 }
 
 /// Returns the sum of the first offsets of the aborted transactions that a committed fetch lists.
 fn fetch_aborted(log: &Log, offset: Offset) -> Result<i64> {
-    let fetch = log.read(offset, FETCH_BYTES.try_into()?, Isolation::Committed, true)?;
+    let fetch = log.read(offset, FETCH_BYTES, Isolation::Committed, true)?;
     Ok(fetch.aborted.iter().flatten().map(|aborted| aborted.first_offset.get()).sum())
 }
 

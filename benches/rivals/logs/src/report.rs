@@ -16,7 +16,8 @@ const SECTION: &str = "\n<!-- section: ";
 /// Describes the machine and the build, which all sections share.
 pub(crate) fn machine(args: &Args, environment: &Environment) -> String {
     let Environment { cores, kernel, profile, mount, .. } = environment;
-    let [cpu, rustc] = [&environment.cpu, &environment.rustc].map(|text| text.as_deref().unwrap_or("unknown"));
+    let [cpu, rustc] =
+        [&environment.cpu, &environment.rustc].map(|text| text.as_deref().unwrap_or("unknown"));
     format!(
         "Measured by `kseg-bench-logs` on {cpu}, {cores} cores, `{kernel}` and {}. Built with {rustc}, {profile}. \
          Backend: `{}`. Figures are medians, with 95 % intervals in brackets. Ratios are paired by round.\n",

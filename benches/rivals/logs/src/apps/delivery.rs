@@ -104,7 +104,7 @@ pub(super) fn follow(builder: StoreBuilder, task: &Task, load: Load) -> Result<S
             thread::sleep(schedule.due(tick).saturating_duration_since(Instant::now()));
 
             let targets = next.by_ref().take(load.records as usize);
-            let acks: Vec<_> = targets.map(|partition| partition.append(Record::new(&value))).collect();
+            let acks: Vec<_> = targets.map(|partition| partition.append(Record::new(&value[..]))).collect();
             for ack in acks {
                 ack?.wait()?;
                 channel.as_ref().map(|channel| channel.send(value.into())).transpose()?;
@@ -125,7 +125,7 @@ pub(super) fn follow(builder: StoreBuilder, task: &Task, load: Load) -> Result<S
 /// Returns the rate of durable appends that follow each other.
 pub(super) fn await_each(builder: StoreBuilder, task: &Task) -> Result<Sample> {
     let partition = builder.open(&task.dir)?.topic("t")?.partition(0)?;
-    let record = || Record::new(&[7; VALUE_LEN]);
+    let record = || Record::new(&[7; VALUE_LEN][..]);
     let time = task.time;
 
     if task.side == Side::Reference {

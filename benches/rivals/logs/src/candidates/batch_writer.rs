@@ -20,8 +20,7 @@ pub(super) fn entries(workload: Workload) -> Vec<Entry> {
     let entry = |name, about, mode: Mode, batch_bytes: usize| {
         Entry::new(name, about, move |job| {
             let backend = super::kseg::open_backend(job, &job.dir)?;
-            let log =
-                Arc::new(Log::open_replica(&job.dir.join(store::PARTITION), OpenOptions::new(backend))?);
+            let log = Arc::new(Log::open_replica(job.dir.join(store::PARTITION), OpenOptions::new(backend))?);
             Ok(Opened { log, mode, batch_bytes })
         })
     };
