@@ -17,7 +17,6 @@ use crate::mapped::is_mmap;
 use crate::medium::Medium;
 use crate::reference::Fastest;
 
-const MAX_SOAK: Duration = Duration::from_secs(86_400);
 /// In bytes per second.
 const SLOW_WRITE_RATE: f64 = 200e6;
 /// The MiB per second of the stream in `mixed`, unless it is scaled to the disk.
@@ -45,10 +44,12 @@ impl Scale {
 #[derive(Debug)]
 pub(crate) struct Bench {
     backends: Vec<Arc<dyn Backend>>,
-    durable_backends: Vec<Arc<dyn Backend>>,
+    /// The backends that only run in workloads that sync every append, such as those with the `zeroed` option.
+    pub(crate) durable_backends: Vec<Arc<dyn Backend>>,
     scale: Scale,
     pub(crate) memory_available: u64,
-    rate: Option<f64>,
+    /// The batches per second of all scenarios with a fixed arrival rate.
+    pub(crate) rate: Option<f64>,
     /// The MiB per second of the stream in `mixed`.
     pub(crate) stream_rate: f64,
     /// The time of a small append and its sync on this disk, or zero if the workloads are not sized from it.
@@ -57,12 +58,15 @@ pub(crate) struct Bench {
     pub(crate) write_rate: Option<f64>,
     /// The length of a slice in the scenario that is being set up.
     pub(crate) slice: Duration,
-    soak: Option<Duration>,
-    through_store: bool,
+    /// The time for which each candidate of an append workload runs continuously in a round, with rolls and retention.
+    pub(crate) soak: Option<Duration>,
+    /// Whether append workloads write records to a store instead of batches to a log.
+    pub(crate) uses_store: bool,
     pub(crate) deadline: Deadline,
     /// The time that the scenario which is being set up expects to need for removing its files.
     pub(crate) clean_up_time: Duration,
-    stop: Arc<AtomicBool>,
+    /// The flag that stops the runner before its next slice.
+    pub(crate) stop: Arc<AtomicBool>,
     filled: Vec<Arc<Filled>>,
     /// Dropped after the logs that it holds.
     dir: WorkDir,
@@ -70,9 +74,6 @@ pub(crate) struct Bench {
 
 impl Bench {
     /// Creates the working directory in `parent`. Scenarios that need more than `memory_available` bytes are skipped.
-    ///
-    /// # Errors
-    /// Returns [`BenchError::Io`] if the directory cannot be created.
     pub(crate) fn new(
         backends: Vec<Arc<dyn Backend>>,
         parent: &Path,
@@ -92,7 +93,7 @@ impl Bench {
             write_rate: None,
             slice: Duration::ZERO,
             soak: None,
-            through_store: false,
+            uses_store: false,
             deadline: Deadline::default(),
             clean_up_time: Duration::ZERO,
             stop: Arc::default(),
@@ -100,77 +101,9 @@ impl Bench {
         })
     }
 
-    /// Sets the batches per second for all scenarios with a fixed arrival rate.
-    ///
-    /// # Errors
-    /// Returns [`BenchError::Asked`] unless the rate is between 1 and 1,000,000.
-    pub(crate) fn arriving(mut self, rate: f64) -> Result<Bench, BenchError> {
-        check_rate(rate)?;
-        self.rate = Some(rate);
-        Ok(self)
-    }
-
-    /// Makes each candidate of an append workload run continuously for `duration` per round, with rolls and retention.
-    ///
-    /// Scenarios of other kinds are skipped.
-    ///
-    /// # Errors
-    /// Returns [`BenchError::Asked`] unless the duration is between 100 milliseconds and 24 hours.
-    pub(crate) fn soaking(mut self, duration: Duration) -> Result<Bench, BenchError> {
-        if !(Duration::from_millis(100)..=MAX_SOAK).contains(&duration) {
-            return Err(BenchError::Asked(format!(
-                "a soak must last between 100ms and 24h, not {duration:?}"
-            )));
-        }
-        self.soak = Some(duration);
-        Ok(self)
-    }
-
-    /// Makes append workloads write records to a `kseg_store::Store` instead of batches to a log.
-    ///
-    /// Scenarios of other kinds are skipped.
-    #[must_use]
-    pub(crate) fn through_store(mut self) -> Bench {
-        self.through_store = true;
-        self
-    }
-
-    pub(crate) fn soak(&self) -> Option<Duration> {
-        self.soak
-    }
-
-    pub(crate) fn uses_store(&self) -> bool {
-        self.through_store
-    }
-
     /// Returns whether append workloads run continuously instead of in passes over new files.
     pub(crate) fn is_continuous(&self) -> bool {
-        self.through_store || self.soak.is_some()
-    }
-
-    pub(crate) fn stop(&self) -> &Arc<AtomicBool> {
-        &self.stop
-    }
-
-    /// Makes the runner stop before its next slice once `stop` is set.
-    pub(crate) fn stopping(mut self, stop: Arc<AtomicBool>) -> Bench {
-        self.stop = stop;
-        self
-    }
-
-    /// Adds backends that only run in workloads that sync every append, such as those with the `zeroed` option.
-    #[must_use]
-    pub(crate) fn with_durable_backends(mut self, extra: Vec<Arc<dyn Backend>>) -> Bench {
-        self.durable_backends = extra;
-        self
-    }
-
-    pub(crate) fn durable_backends(&self) -> &[Arc<dyn Backend>] {
-        &self.durable_backends
-    }
-
-    pub(crate) fn rate(&self) -> Option<f64> {
-        self.rate
+        self.uses_store || self.soak.is_some()
     }
 
     /// Returns the working directory.

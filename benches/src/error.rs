@@ -98,23 +98,8 @@ impl fmt::Display for BenchError {
     }
 }
 
-impl std::error::Error for BenchError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            BenchError::Io { source, .. } | BenchError::Thread(source) => Some(source),
-            BenchError::Backend(error) => Some(error.as_ref()),
-            BenchError::Log(error) => Some(error.as_ref()),
-            BenchError::Store(error) => Some(error.as_ref()),
-            BenchError::Encode(error) => Some(error.as_ref()),
-            BenchError::Decode(error) => Some(error.as_ref()),
-            BenchError::Wrong { .. }
-            | BenchError::Unsuited(_)
-            | BenchError::Asked(_)
-            | BenchError::InvalidBatch { .. }
-            | BenchError::Stopped => None,
-        }
-    }
-}
+// The message includes the cause.
+impl std::error::Error for BenchError {}
 
 macro_rules! from {
     ($($variant:ident: $source:ty),* $(,)?) => {$(

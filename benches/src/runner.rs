@@ -41,7 +41,7 @@ impl Bench {
 
     pub(crate) fn is_stopped(&self) -> bool {
         // Relaxed: the flag publishes no other data.
-        self.stop().load(Ordering::Relaxed)
+        self.stop.load(Ordering::Relaxed)
     }
 
     /// Fails if no further slice may start.
@@ -63,7 +63,8 @@ mod tests {
     #[test]
     fn the_disk_estimate_follows_the_slice_and_the_rate() {
         let dir = tempfile::tempdir().unwrap();
-        let bench = Bench::new(Vec::new(), dir.path(), Scale::FULL, 0).unwrap().arriving(4096.0).unwrap();
+        let mut bench = Bench::new(Vec::new(), dir.path(), Scale::FULL, 0).unwrap();
+        bench.rate = Some(4096.0);
 
         for (name, ms, mib) in
             [("durable-1", 60, 18), ("durable-latency", 10_000, 37), ("append-durable-4k", 15, 67)]

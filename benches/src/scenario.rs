@@ -161,7 +161,7 @@ impl Scenario {
     pub(crate) fn plan(&self, bench: &Bench, plan: Plan) -> Plan {
         let min_slice = if bench.scale() == Scale::TINY { Duration::ZERO } else { self.min_slice };
         let plan = Plan { slice: plan.slice.max(min_slice), ..plan };
-        match bench.soak() {
+        match bench.soak {
             Some(slice) => Plan { slice: slice.max(min_slice), ..plan },
             None if self.has_single_turn => {
                 let slice = plan.slice.saturating_mul(SINGLE_TURN_STRETCH).min(MAX_SINGLE_TURN);

@@ -1,5 +1,6 @@
 //! Command-line flags.
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ const RATES: [Plan; 3] = [plan(3, 1000), plan(1, 1000), plan(5, 3000)];
 const DEFAULT_TIME: Duration = Duration::from_secs(155);
 const QUICK_TIME: Duration = Duration::from_secs(60);
 const MAX_ROUNDS: usize = 1_000_000;
+const SOAK_RANGE: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(86_400);
 const MAX_SLICE: Duration = Duration::from_secs(86_400);
 
 /// The flags that take a path. Their values are left out of published figures.
@@ -186,6 +188,9 @@ impl Args {
         };
         let presets = [(self.tiny, TINY), (self.quick, quick), (self.full, full)];
         let preset = presets.into_iter().find_map(|(chosen, plan)| chosen.then_some(plan)).unwrap_or(default);
+        if let Some(soak) = self.soak.filter(|soak| !SOAK_RANGE.contains(soak)) {
+            return Err(format!("a soak must last between 100ms and 24h, not {soak:?}").into());
+        }
         let preset = self.soak.map_or(preset, |slice| Plan { rounds: 1, slice });
         let rounds = self.rounds.unwrap_or(preset.rounds);
         if !(1..=MAX_ROUNDS).contains(&rounds) {

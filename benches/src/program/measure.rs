@@ -53,23 +53,17 @@ pub(crate) fn run(
     let mut backends = preflight::backends(args.backends.as_deref(), &dir)?;
     custom.into_iter().try_for_each(|backend| backends.add_custom(backend))?;
     let scale = if args.tiny { Scale::TINY } else { Scale::FULL };
-    let mut bench = Bench::new(backends.plain, &dir, scale, environment.memory_available())?
-        .with_durable_backends(backends.durable)
-        .stopping(Arc::clone(&stop.requested));
+    let mut bench = Bench::new(backends.plain, &dir, scale, environment.memory_available())?;
+    bench.durable_backends = backends.durable;
+    bench.stop = Arc::clone(&stop.requested);
+    bench.rate = rate;
+    bench.soak = args.soak;
+    bench.uses_store = args.uses_store();
     bench.deadline = deadline.unwrap_or_default();
     if let Some(sync_us) = environment.sync_us
         && !args.tiny
     {
         bench.sync_time = Duration::from_secs_f64(sync_us.median / 1e6);
-    }
-    if let Some(rate) = rate {
-        bench = bench.arriving(rate)?;
-    }
-    if let Some(duration) = args.soak {
-        bench = bench.soaking(duration)?;
-    }
-    if args.uses_store() {
-        bench = bench.through_store();
     }
 
     let stream = has_stream.then(|| set_stream_rate(&mut bench, args, baseline, environment.mount.free));

@@ -76,7 +76,7 @@ impl<'a> Trial<'a> {
                 && bench.go_on().is_err();
 
             // The only round of a soak can take hours.
-            if is_interrupted && bench.soak().is_some() {
+            if is_interrupted && bench.soak.is_some() {
                 contest.keep_first_turns();
             }
             if is_interrupted && contest.rounds() > 0 { Ok(()) } else { result }
@@ -179,9 +179,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let backends = vec![kseg_io_backends::open("std").unwrap()];
         let mut bench = Bench::new(backends, dir.path(), Scale::TINY, u64::MAX).unwrap();
-        if let Some(duration) = soak {
-            bench = bench.soaking(duration).unwrap();
-        }
+        bench.soak = soak;
         let scenario = named("durable-1").unwrap().remove(0);
         let mut trial =
             Trial::start(&mut bench, &scenario, Plan { rounds: 2, slice: Duration::from_millis(1) }, None);
@@ -213,7 +211,7 @@ mod tests {
     fn a_signal_keeps_the_finished_candidates_of_a_soak() {
         let json = with_trial(Some(Duration::from_millis(100)), |bench, trial| {
             let has_started = Cell::new(false);
-            let stop_at_second_turn = || bench.stop().store(has_started.replace(true), Ordering::Relaxed);
+            let stop_at_second_turn = || bench.stop.store(has_started.replace(true), Ordering::Relaxed);
             trial.measure(bench, 1, Deadline::default(), &stop_at_second_turn);
         });
 
@@ -227,7 +225,7 @@ mod tests {
             let slices = Cell::new(0);
             let stop_in_fourth_round = || {
                 slices.set(slices.get() + 1);
-                bench.stop().store(slices.get() >= 8, Ordering::Relaxed);
+                bench.stop.store(slices.get() >= 8, Ordering::Relaxed);
             };
             trial.measure(bench, 100, Deadline::default(), &stop_in_fourth_round);
         });

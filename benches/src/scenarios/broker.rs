@@ -33,7 +33,7 @@ fn job() -> Job {
 }
 
 fn kafka_load(bench: &Bench) -> BrokerLoad {
-    BrokerLoad::in_turns(&job(), bench, bench.soak().unwrap_or_default().max(KAFKA_TURN))
+    BrokerLoad::in_turns(&job(), bench, bench.soak.unwrap_or_default().max(KAFKA_TURN))
 }
 
 fn against_kafka(bench: &Bench) -> Result<Vec<Entrant>, BenchError> {

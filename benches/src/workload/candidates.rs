@@ -34,7 +34,7 @@ const SLOW_SYNC: Duration = Duration::from_millis(1);
 
 /// Skips a scenario with consumers if `bench` writes to stores.
 pub(super) fn require_logs(bench: &Bench) -> Result<(), BenchError> {
-    if bench.uses_store() {
+    if bench.uses_store {
         return Err(BenchError::Unsuited("its consumers fetch from kseg-log, not from a store".to_owned()));
     }
     Ok(())
@@ -92,14 +92,14 @@ impl Job {
             return None;
         }
 
-        let uses_store = bench.uses_store() || self.has_reads();
+        let uses_store = bench.uses_store || self.has_reads();
         let subject = if uses_store { Subject::Store } else { Subject::Log };
         (uses_store || bench.is_continuous()).then(|| Load::new(subject, Lane::of(self.clone())))
     }
 
     /// Returns the steady state of a job with consumers, if `bench` runs soaks.
     fn broker_load(&self, bench: &Bench) -> Option<BrokerLoad> {
-        let duration = bench.soak().filter(|_| self.has_consumers())?;
+        let duration = bench.soak.filter(|_| self.has_consumers())?;
         Some(BrokerLoad::soak(self, bench, duration))
     }
 
@@ -146,7 +146,7 @@ impl Job {
 
     pub(super) fn at_rate_of(&self, bench: &Bench) -> Job {
         let mut job = self.clone();
-        job.workload.rate = job.workload.rate.map(|rate| bench.rate().unwrap_or(rate));
+        job.workload.rate = job.workload.rate.map(|rate| bench.rate.unwrap_or(rate));
         job.overlaps_syncs =
             job.has_consumers() && job.workload.sync == SyncPolicy::AtEnd && bench.sync_time >= SLOW_SYNC;
         job
@@ -154,7 +154,8 @@ impl Job {
 
     /// Returns the candidates for all backends of `bench`.
     pub(crate) fn candidates(&self, bench: &Bench) -> Result<Vec<Entrant>, BenchError> {
-        let extra = if self.is_durable() && self.prepared.is_none() { bench.durable_backends() } else { &[] };
+        let extra =
+            if self.is_durable() && self.prepared.is_none() { &bench.durable_backends[..] } else { &[] };
         self.candidates_for(bench, &[bench.backends(), extra].concat())
     }
 

@@ -18,9 +18,9 @@ use crate::workload::Workload;
 /// Soaks `scenario` for `ms` milliseconds and returns the series of the backend.
 fn soak(backend: Arc<dyn Backend>, scenario: &Scenario, ms: u64, store: bool) -> Result<Series, String> {
     let dir = on_disk();
-    let bench = Bench::new(vec![backend], dir.path(), Scale::TINY, u64::MAX).unwrap();
-    let bench = bench.soaking(Duration::from_millis(ms)).unwrap();
-    let mut bench = if store { bench.through_store() } else { bench };
+    let mut bench = Bench::new(vec![backend], dir.path(), Scale::TINY, u64::MAX).unwrap();
+    bench.soak = Some(Duration::from_millis(ms));
+    bench.uses_store = store;
     let row = run_row(&mut bench, scenario, Plan { rounds: 1, slice: Duration::ZERO });
     assert_eq!(std::fs::read_dir(bench.dir()).unwrap().count(), 0, "a soak removes its files");
     match row.failed.as_ref().or(row.skipped.as_ref()) {

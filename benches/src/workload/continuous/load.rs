@@ -171,7 +171,7 @@ impl Load {
         // Unsynced data would be written during the slice of another candidate.
         let leaves_writeback = self.lanes[0].job.workload.sync == SyncPolicy::Never;
         // Likewise, a store that stays open would finish its checkpoints between its slices.
-        let is_one_stretch = bench.soak().is_some() || self.has_journal_reference;
+        let is_one_stretch = bench.soak.is_some() || self.has_journal_reference;
         if is_one_stretch || leaves_writeback || self.lanes.iter().any(needs_new_files) {
             return self.clone();
         }
@@ -220,7 +220,7 @@ impl Load {
     }
 
     pub(crate) fn describe(&self, bench: &Bench) -> String {
-        self.summary() + &bench.soak().map_or_else(String::new, |soak| format!("; soak of {soak:?}"))
+        self.summary() + &bench.soak.map_or_else(String::new, |soak| format!("; soak of {soak:?}"))
     }
 
     /// Estimates the peak disk use: the retained segments, the active one, and two that wait for their deletion.

@@ -48,8 +48,8 @@ impl Continuous {
             load,
             backend,
             dir: bench.dir().to_owned(),
-            soak: bench.soak().is_some(),
-            stop: bench.stop().clone(),
+            soak: bench.soak.is_some(),
+            stop: Arc::clone(&bench.stop),
             slice: bench.slice,
             session: None,
             kept_bytes_max: bench.kept_bytes_max(),
@@ -347,13 +347,13 @@ mod tests {
 
         let recording = thread::scope(|scope| {
             scope.spawn(|| {
-                while segment.exists() && !bench.stop().load(Ordering::Relaxed) {
+                while segment.exists() && !bench.stop.load(Ordering::Relaxed) {
                     thread::sleep(Duration::from_millis(5));
                 }
-                bench.stop().store(true, Ordering::Relaxed);
+                bench.stop.store(true, Ordering::Relaxed);
             });
             let recording = run.record(&session, deadline);
-            bench.stop().store(true, Ordering::Relaxed);
+            bench.stop.store(true, Ordering::Relaxed);
             recording.unwrap()
         });
 

@@ -86,8 +86,8 @@ impl Steady {
             load,
             broker,
             dir: bench.dir().to_owned(),
-            is_soak: bench.soak().is_some(),
-            stop: Arc::clone(bench.stop()),
+            is_soak: bench.soak.is_some(),
+            stop: Arc::clone(&bench.stop),
             recorder: Recorder::default(),
         }
     }
