@@ -2,13 +2,18 @@
 
 mod cgroup;
 
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
+use procfs_core::process::{Io, MountInfo, MountInfos};
+use procfs_core::{
+    CpuInfo, ExplicitSystemInfo, FromRead, FromReadSI, KernelStats, LoadAverage, Meminfo, ProcessCGroups,
+};
+use serde::{Deserialize, Serialize};
 
 use crate::error::BenchError;
 use crate::stats::Summary;
@@ -17,72 +22,69 @@ use crate::stats::Summary;
 pub(crate) const BUSY_USAGE: f64 = 0.3;
 
 /// The environment of a run. Unknown values are `None`.
-#[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
-pub struct Environment {
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Environment {
     /// The processor's name.
-    pub cpu: Option<String>,
+    pub(crate) cpu: Option<String>,
     /// How many cores this process may use.
-    pub cores: usize,
+    pub(crate) cores: usize,
     /// The machine's memory.
-    pub memory: Option<Memory>,
+    pub(crate) memory: Option<Memory>,
     /// The one-minute load average before the run.
-    pub load: Option<f64>,
+    pub(crate) load: Option<f32>,
     /// The fraction of CPU time in use just before the run. Unlike `load`, it ignores a build that has finished.
-    pub cpu_usage: Option<f64>,
+    pub(crate) cpu_usage: Option<f64>,
     /// Whether the CPU time of the kernel's threads can be measured. A container usually hides them.
-    pub sees_kernel_threads: bool,
+    pub(crate) sees_kernel_threads: Option<bool>,
     /// The kernel, by name and release.
-    pub kernel: String,
+    pub(crate) kernel: String,
     /// The directory of the data files.
     #[serde(serialize_with = "lossy")]
-    pub dir: PathBuf,
+    pub(crate) dir: PathBuf,
     /// Its file system's type, mount options, free bytes, and the device's cache.
-    pub mount: Mount,
+    pub(crate) mount: Mount,
     /// The duration of an fdatasync after a 4 KiB append, in microseconds.
-    pub sync_us: Option<Summary>,
+    pub(crate) sync_us: Option<Summary>,
     /// The state in which files are written.
-    pub file_state: &'static str,
+    pub(crate) file_state: String,
     /// The compiler.
-    pub rustc: Option<&'static str>,
+    pub(crate) rustc: Option<String>,
     /// The commit, with a note if there were uncommitted changes.
-    pub commit: Option<&'static str>,
+    pub(crate) commit: Option<String>,
     /// The build profile: `release` or `debug`.
-    pub profile: &'static str,
+    pub(crate) profile: String,
 }
 
 /// Memory, in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct Memory {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Memory {
     /// Total memory.
-    pub total: u64,
+    pub(crate) total: u64,
     /// Free and reclaimable memory, within the limit.
-    pub available: u64,
+    pub(crate) available: u64,
     /// The limit of the process's control groups, if it is below the total.
-    pub limit: Option<u64>,
+    pub(crate) limit: Option<u64>,
 }
 
 /// The file system of a directory.
-#[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
-pub struct Mount {
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Mount {
     /// The type as the mount table names it, or the number that statfs gives.
-    pub kind: String,
+    pub(crate) kind: String,
     /// Where it is mounted.
-    pub point: Option<String>,
+    pub(crate) point: Option<String>,
     /// Mount options.
-    pub options: Option<String>,
+    pub(crate) options: Option<String>,
     /// The options of the file system itself, such as `nobarrier`, without those that name a path, host or user.
-    pub file_system_options: Option<String>,
+    pub(crate) file_system_options: Option<String>,
     /// The device.
-    pub source: Option<String>,
+    pub(crate) source: Option<String>,
     /// Free bytes for this user.
-    pub free: u64,
+    pub(crate) free: u64,
     /// The device's cache mode (`write back`, `write through`), and whether it has forced unit access.
-    pub cache: Option<String>,
+    pub(crate) cache: Option<String>,
     /// Whether the file system has a journal, if it is ext4 and the system shows that.
-    pub has_journal: Option<bool>,
+    pub(crate) has_journal: Option<bool>,
 }
 
 impl Environment {
@@ -90,33 +92,37 @@ impl Environment {
     ///
     /// # Errors
     /// Returns [`BenchError::Io`] if `dir` does not exist or is not writable.
-    pub fn of(dir: &Path) -> Result<Environment, BenchError> {
+    pub(crate) fn of(dir: &Path) -> Result<Environment, BenchError> {
         let dir = dir.canonicalize().map_err(BenchError::io("find", dir))?;
         Ok(Environment {
             cpu: cpu(),
             cores: std::thread::available_parallelism().map_or(1, usize::from),
             memory: memory(),
             cpu_usage: cpu_usage(),
-            load: read("/proc/loadavg").and_then(|text| text.split(' ').next()?.parse().ok()),
-            sees_kernel_threads: crate::usage::sees_kernel_threads(),
+            load: LoadAverage::from_file("/proc/loadavg").ok().map(|load| load.one),
+            sees_kernel_threads: Some(crate::usage::sees_kernel_threads()),
             kernel: kernel(),
             mount: Mount::of(&dir)?,
             sync_us: Some(sync_us(&dir)?),
             dir,
-            file_state: "extending: appends make their segments grow",
+            file_state: "extending: appends make their segments grow".to_owned(),
             rustc: known(env!("KSEG_BENCH_RUSTC")),
             commit: known(env!("KSEG_BENCH_COMMIT")),
-            profile: if cfg!(debug_assertions) { "debug" } else { "release" },
+            profile: if cfg!(debug_assertions) { "debug" } else { "release" }.to_owned(),
         })
     }
 
     /// Returns the available memory in bytes, or `u64::MAX` if it is unknown.
-    pub fn memory_available(&self) -> u64 {
+    pub(crate) fn memory_available(&self) -> u64 {
         self.memory.map_or(u64::MAX, |memory| memory.available)
     }
 
+    pub(crate) fn memory_limit(&self) -> Option<u64> {
+        self.memory?.limit
+    }
+
     /// Returns whether a sync stores nothing: the file system is in memory, or syncs return too fast to reach a device.
-    pub fn sync_is_noop(&self) -> bool {
+    pub(crate) fn sync_is_noop(&self) -> bool {
         self.mount.is_in_memory() || self.sync_us.is_some_and(|sync| sync.median < 5.0)
     }
 }
@@ -138,19 +144,12 @@ impl fmt::Display for Environment {
         writeln!(f, "\nkernel      {}", self.kernel)?;
         let dir = kseg_io_backends::internal::escape::escape(self.dir.as_os_str().as_encoded_bytes());
         writeln!(f, "directory   {dir} ({:.1} GiB free)", gib(self.mount.free))?;
-        write!(f, "file system {}", self.mount.kind)?;
-        if self.mount.has_journal == Some(false) {
-            write!(f, " without a journal")?;
-        }
+        write!(f, "file system {}", self.mount.name())?;
         if let (Some(source), Some(point)) = (&self.mount.source, &self.mount.point) {
             write!(f, ", {source} on {point}")?;
         }
-        if let Some(options) = &self.mount.options {
-            write!(f, " ({options}")?;
-            if let Some(more) = self.mount.file_system_options.as_ref().filter(|more| !more.is_empty()) {
-                write!(f, ",{more}")?;
-            }
-            write!(f, ")")?;
+        if let Some(options) = self.mount.options() {
+            write!(f, " ({options})")?;
         }
         if let Some(cache) = &self.mount.cache {
             write!(f, ", device cache: {cache}")?;
@@ -162,8 +161,8 @@ impl fmt::Display for Environment {
             }
         }
         writeln!(f, "\nfile state  {}", self.file_state)?;
-        write!(f, "build       {}, {}", self.rustc.unwrap_or("compiler unknown"), self.profile)?;
-        write!(f, ", commit {}", self.commit.unwrap_or("unknown"))?;
+        write!(f, "build       {}, {}", self.rustc.as_deref().unwrap_or("compiler unknown"), self.profile)?;
+        write!(f, ", commit {}", or(&self.commit))?;
         if self.profile == "debug" {
             write!(f, "\nwarning     debug build; use --release for representative figures")?;
         }
@@ -172,6 +171,35 @@ impl fmt::Display for Environment {
 }
 
 impl Mount {
+    pub(crate) fn is_same_disk(&self, other: &Mount) -> bool {
+        self.name() == other.name() && self.source == other.source && self.cache == other.cache
+    }
+
+    /// Returns the options of the mount and its file system, or `None` for an earlier report, which lacks the latter.
+    pub(crate) fn options(&self) -> Option<String> {
+        let all = format!("{},{}", self.options.as_ref()?, self.file_system_options.as_ref()?);
+        Some(all.trim_end_matches(',').to_owned())
+    }
+
+    /// Returns whether both mounts have known options that differ. Their order depends on the release that wrote the report.
+    pub(crate) fn has_other_options(&self, other: &Mount) -> bool {
+        let Some((own, other)) = self.options().zip(other.options()) else { return false };
+        BTreeSet::from_iter(own.split(',')) != BTreeSet::from_iter(other.split(','))
+    }
+
+    /// Returns whether an option keeps syncs from flushing the device's cache.
+    pub(crate) fn skips_flushes(&self) -> bool {
+        let skips = |option: &str| {
+            option == "barrier=0" || option.ends_with("nobarrier") || option.ends_with("volatile")
+        };
+        self.options().is_some_and(|options| options.split(',').any(skips))
+    }
+
+    /// Returns the type of the file system, and says so if it is ext4 without a journal.
+    pub(crate) fn name(&self) -> String {
+        format!("{}{}", self.kind, if self.has_journal == Some(false) { " without a journal" } else { "" })
+    }
+
     pub(crate) fn is_in_memory(&self) -> bool {
         matches!(self.kind.as_str(), "tmpfs" | "ramfs")
     }
@@ -185,18 +213,20 @@ impl Mount {
         };
         let free = (stat.f_bavail as u64).saturating_mul(stat.f_bsize as u64);
         let device = fs::metadata(dir).map_err(BenchError::io("stat", dir))?.dev();
-        let unnamed = Mount { kind: format!("{:#x}", stat.f_type), free, ..Mount::default() };
-        let table = read("/proc/self/mountinfo").unwrap_or_default();
+
+        let table = MountInfos::from_file("/proc/self/mountinfo").map_or(Vec::new(), |table| table.0);
         // The longest matching mount point applies. A later mount on the same point hides earlier ones.
-        let above = table.lines().filter_map(mounted).filter(|(point, _)| dir.starts_with(point));
-        let Some((point, line)) = above.max_by_key(|(point, _)| point.len()) else { return Ok(unnamed) };
-        let mut fields = line.split(" - ").nth(1).unwrap_or_default().split(' ');
+        let above = table.into_iter().filter(|mount| dir.starts_with(mount_point(mount)));
+        let Some(mount) = above.max_by_key(|mount| mount_point(mount).len()) else {
+            return Ok(Mount { kind: format!("{:#x}", stat.f_type), free, ..Mount::default() });
+        };
+
         Ok(Mount {
-            kind: fields.next().map_or(unnamed.kind, str::to_owned),
-            source: fields.next().map(str::to_owned),
-            options: line.split(' ').nth(5).map(str::to_owned),
-            file_system_options: fields.next().map(tuning_options),
-            point: Some(point),
+            point: Some(mount_point(&mount)),
+            options: Some(join_options(&mount.mount_options, |_| true)),
+            file_system_options: Some(join_options(&mount.super_options, is_tuning)),
+            kind: mount.fs_type,
+            source: Some(mount.mount_source.unwrap_or("none".to_owned())),
             free,
             cache: cache(device),
             has_journal: has_ext4_journal(device),
@@ -204,21 +234,28 @@ impl Mount {
     }
 }
 
-/// Returns the options that can affect speed. The others differ between equal containers, and must not be published.
-fn tuning_options(options: &str) -> String {
-    let is_tuning = |option: &&str| {
-        let key = option.split(['=', '+']).next().unwrap_or_default();
-        let is_name =
-            ["dir", "addr", "name", "user", "domain", "unc", "context"].iter().any(|end| key.ends_with(end));
-        key != "rw" && !is_name && !option.contains(['/', '"'])
-    };
-    options.split(',').filter(is_tuning).collect::<Vec<_>>().join(",")
+/// Lists the options that `keeps` accepts, in alphabetical order.
+fn join_options(options: &HashMap<String, Option<String>>, keeps: fn(&str) -> bool) -> String {
+    let mut list = Vec::from_iter(options.iter().map(|(key, value)| match value {
+        Some(value) => format!("{key}={value}"),
+        None => key.clone(),
+    }));
+    list.retain(|option| keeps(option));
+    list.sort();
+    list.join(",")
 }
 
-/// Returns the mount point of a mountinfo line, and the line.
-fn mounted(line: &str) -> Option<(String, &str)> {
-    let point = line.split(' ').nth(4)?;
-    Some((point.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\"), line))
+/// Returns whether an option can affect speed. The others differ between equal containers, and must not be published.
+fn is_tuning(option: &str) -> bool {
+    let key = option.split(['=', '+']).next().unwrap_or_default();
+    let is_name =
+        ["dir", "addr", "name", "user", "domain", "unc", "context"].iter().any(|end| key.ends_with(end));
+    key != "rw" && !is_name && !option.contains(['/', '"'])
+}
+
+/// Returns the mount point without the kernel's escapes, which `procfs-core` leaves in it.
+fn mount_point(mount: &MountInfo) -> String {
+    mount.mount_point.to_string_lossy().replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\")
 }
 
 /// Returns the cache mode of a block device, or of the parent disk for a partition.
@@ -242,9 +279,10 @@ fn has_ext4_journal(device: u64) -> Option<bool> {
 
 /// Returns the bytes this process has read from devices, including read-ahead (proc_pid_io(5)).
 pub(crate) fn read_from_devices() -> Result<u64, BenchError> {
-    let text = read("/proc/self/io").unwrap_or_default();
-    let bytes = text.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok());
-    bytes.ok_or_else(|| BenchError::Unsuited("/proc/self/io does not report device reads".to_owned()))
+    match Io::from_file("/proc/self/io") {
+        Ok(io) => Ok(io.read_bytes),
+        Err(_) => Err(BenchError::Unsuited("/proc/self/io does not report device reads".to_owned())),
+    }
 }
 
 /// Fails with [`BenchError::Unsuited`] unless at least half of the `bytes` of a cold read came from a device.
@@ -289,13 +327,17 @@ fn cpu_usage() -> Option<f64> {
 }
 
 fn sample_cpu_usage() -> Option<f64> {
+    // Only a ratio of ticks is needed, so these values have no effect.
+    let system =
+        ExplicitSystemInfo { boot_time_secs: 0, ticks_per_second: 1, page_size: 1, is_little_endian: true };
     let sample = || {
-        let text = read("/proc/stat")?;
-        let ticks: Vec<f64> =
-            text.split_whitespace().skip(1).take(8).map_while(|field| field.parse().ok()).collect();
+        let cpu = KernelStats::from_file("/proc/stat", &system).ok()?.total;
         // A core that waits for I/O, such as the writeback of a build, is idle too.
-        Some((ticks.get(3)? + ticks.get(4)?, ticks.iter().sum::<f64>()))
+        let idle = cpu.idle + cpu.iowait?;
+        let busy = cpu.user + cpu.nice + cpu.system + cpu.irq? + cpu.softirq? + cpu.steal?;
+        Some((idle as f64, (idle + busy) as f64))
     };
+
     let (idle_before, total_before) = sample()?;
     std::thread::sleep(Duration::from_millis(100));
     let (idle, total) = sample()?;
@@ -303,37 +345,31 @@ fn sample_cpu_usage() -> Option<f64> {
 }
 
 fn cpu() -> Option<String> {
-    let text = read("/proc/cpuinfo")?;
-    let line = text.lines().find(|line| line.starts_with("model name"))?;
-    Some(line.split_once(':')?.1.trim().to_owned())
+    CpuInfo::from_file("/proc/cpuinfo").ok()?.model_name(0).map(str::to_owned)
 }
 
 fn memory() -> Option<Memory> {
-    let text = read("/proc/meminfo")?;
-    let field = |name: &str| {
-        let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-        line.trim_start_matches(':').trim().trim_end_matches(" kB").parse::<u64>().ok().map(|kib| kib << 10)
-    };
-    let mut memory = Memory { total: field("MemTotal")?, available: field("MemAvailable")?, limit: None };
+    let info = Meminfo::from_file("/proc/meminfo").ok()?;
+    let mut memory = Memory { total: info.mem_total, available: info.mem_available?, limit: None };
 
-    let groups = read("/proc/self/cgroup").unwrap_or_default();
-    cgroup::restrict(&mut memory, &groups, Path::new("/sys/fs/cgroup"));
+    if let Ok(groups) = ProcessCGroups::from_file("/proc/self/cgroup") {
+        cgroup::restrict(&mut memory, &groups, Path::new("/sys/fs/cgroup"));
+    }
     Some(memory)
 }
 
 fn kernel() -> String {
     let release = read("/proc/sys/kernel/osrelease");
-    let part =
-        |text: Option<String>| text.map_or_else(|| "unknown".to_owned(), |text| text.trim().to_owned());
-    format!("{} {} {}", std::env::consts::OS, part(release), std::env::consts::ARCH)
+    let release = release.as_deref().map_or("unknown", str::trim);
+    format!("{} {release} {}", std::env::consts::OS, std::env::consts::ARCH)
 }
 
 fn read(path: &str) -> Option<String> {
     fs::read_to_string(path).ok()
 }
 
-fn known(text: &'static str) -> Option<&'static str> {
-    (!text.is_empty()).then_some(text)
+fn known(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
 }
 
 #[cfg(test)]
@@ -364,13 +400,24 @@ mod tests {
     #[test]
     fn file_system_options_omit_paths_and_hosts() {
         let options = "rw,nobarrier,lowerdir+=a,data=journal,subvol=/a,addr=192.0.2.1,compress=zstd:3";
-        assert_eq!(tuning_options(options), "nobarrier,data=journal,compress=zstd:3");
+        let mount = MountInfo::from_line(&format!("36 25 8:1 / /mnt rw - xfs /dev/sda1 {options}")).unwrap();
+        assert_eq!(join_options(&mount.super_options, is_tuning), "compress=zstd:3,data=journal,nobarrier");
+    }
+
+    #[test]
+    fn the_order_of_mount_options_makes_no_difference() {
+        let mount = |options: &str| Mount {
+            options: Some(options.to_owned()),
+            file_system_options: Some(String::new()),
+            ..Mount::default()
+        };
+        assert!(!mount("rw,relatime").has_other_options(&mount("relatime,rw")));
+        assert!(mount("rw,relatime").has_other_options(&mount("noatime,rw")));
     }
 
     #[test]
     fn a_mount_point_with_a_space_is_parsed() {
         let line = r"36 25 8:1 / /mnt/a\040b rw,noatime shared:1 - xfs /dev/sda1 rw";
-        assert_eq!(mounted(line), Some(("/mnt/a b".to_owned(), line)));
-        assert_eq!(mounted("short"), None);
+        assert_eq!(mount_point(&MountInfo::from_line(line).unwrap()), "/mnt/a b");
     }
 }

@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// An error that prevented a measurement or made it invalid.
 #[derive(Debug)]
-#[non_exhaustive]
-pub enum BenchError {
+pub(crate) enum BenchError {
     /// An I/O error in a bare loop, a report or the working directory.
     Io {
         /// The operation, as a verb.
@@ -17,6 +16,8 @@ pub enum BenchError {
         /// The underlying error.
         source: io::Error,
     },
+    /// A thread could not be started.
+    Thread(io::Error),
     /// The backend under test failed.
     Backend(Box<kseg_io_backends::IoError>),
     /// The log under test failed.
@@ -41,7 +42,6 @@ pub enum BenchError {
     /// The request is invalid, such as an unknown scenario or a value out of range.
     Asked(String),
     /// A segment file that was written or replayed contains a damaged batch.
-    #[non_exhaustive]
     InvalidBatch {
         /// The segment file.
         path: PathBuf,
@@ -80,6 +80,7 @@ impl fmt::Display for BenchError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             BenchError::Io { what, path, source } => write!(f, "cannot {what} {}: {source}", path.display()),
+            BenchError::Thread(error) => write!(f, "cannot start a thread: {error}"),
             BenchError::Backend(error) => write!(f, "the backend failed: {error}"),
             BenchError::Log(error) => write!(f, "the log failed: {error}"),
             BenchError::Store(error) => write!(f, "the store failed: {error}"),
@@ -97,23 +98,8 @@ impl fmt::Display for BenchError {
     }
 }
 
-impl std::error::Error for BenchError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            BenchError::Io { source, .. } => Some(source),
-            BenchError::Backend(error) => Some(error.as_ref()),
-            BenchError::Log(error) => Some(error.as_ref()),
-            BenchError::Store(error) => Some(error.as_ref()),
-            BenchError::Encode(error) => Some(error.as_ref()),
-            BenchError::Decode(error) => Some(error.as_ref()),
-            BenchError::Wrong { .. }
-            | BenchError::Unsuited(_)
-            | BenchError::Asked(_)
-            | BenchError::InvalidBatch { .. }
-            | BenchError::Stopped => None,
-        }
-    }
-}
+// The message includes the cause.
+impl std::error::Error for BenchError {}
 
 macro_rules! from {
     ($($variant:ident: $source:ty),* $(,)?) => {$(

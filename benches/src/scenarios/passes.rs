@@ -9,10 +9,10 @@ use kseg_io_backends::Backend;
 
 use crate::bench::{Bench, Scale};
 use crate::contest::{Entrant, Slice, Watch, Work};
-use crate::details::{Details, Recorder};
 use crate::device::DeviceMeter;
 use crate::environment::require_device_reads;
 use crate::error::BenchError;
+use crate::recorder::{Recorder, per_gib};
 use crate::reference::available;
 use crate::usage::Meter;
 
@@ -155,15 +155,15 @@ impl Work for Repeated {
             require_device_reads(from_devices, bytes)?;
         }
 
-        let cpu_seconds_per_gib = slice.cpu_seconds * f64::from(1 << 30) / bytes as f64;
+        let cpu_seconds_per_gib = per_gib(slice.cpu_seconds, bytes as f64);
         self.recorder.record_usage(slice.units, bytes, &[cpu_seconds_per_gib], usage);
         self.recorder.record_device(bytes, device);
         Ok(slice)
     }
 
-    fn take_details(&mut self) -> Option<Details> {
+    fn take_samples(&mut self) -> Recorder {
         self.recorder.record_reads(self.passes.take_read_latencies());
-        Some(std::mem::take(&mut self.recorder).finish())
+        std::mem::take(&mut self.recorder)
     }
 }
 

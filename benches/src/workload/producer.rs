@@ -7,15 +7,15 @@ use futures::executor::block_on;
 use futures::stream::{FuturesUnordered, TryStreamExt};
 use rustix::time::ClockId;
 
-use super::driver::in_parallel;
 use super::partition::Partition;
 use super::readers::Tail;
 use super::source::Source;
 use super::spec::SyncPolicy;
+use super::threads::in_parallel;
 use super::verify::Totals;
 use crate::contest::cpu_time;
-use crate::details::{DelayTrend, Delivery};
 use crate::error::BenchError;
+use crate::recorder::{DelayTrend, Delivery};
 
 /// Sleeps overshoot, so a lone producer spins for this long before a batch is due.
 pub(super) const SPIN: Duration = Duration::from_micros(150);
@@ -102,17 +102,12 @@ impl Producer<'_> {
 
     /// Syncs if the policy requires it. Returns `false` in the middle of a sync period, where a pass must not end.
     fn sync_if_due(&mut self, last_sync: &mut Instant) -> Result<bool, BenchError> {
-        let due = match self.sync {
-            SyncPolicy::Never | SyncPolicy::AtEnd => return Ok(true),
-            SyncPolicy::EveryAppend => true,
-            SyncPolicy::EveryBatches(count) => self.unsynced >= count.get() as usize,
-            SyncPolicy::Interval(interval) => last_sync.elapsed() >= interval,
-        };
+        let due = self.sync.is_due(self.unsynced as u64, || last_sync.elapsed());
         if due {
             self.sync()?;
             *last_sync = Instant::now();
         }
-        Ok(due)
+        Ok(due || matches!(self.sync, SyncPolicy::Never | SyncPolicy::AtEnd))
     }
 
     fn is_done(&self, start: Instant, period_ended: bool) -> bool {
@@ -222,7 +217,7 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::Workload;
+    use crate::workload::Workload;
     use crate::workload::partition::Boundary;
 
     /// Records appends as `a` and syncs as `S`.

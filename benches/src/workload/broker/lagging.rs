@@ -2,22 +2,24 @@
 //!
 //! It needs no list of batches: one producer repeats a source of equal batches, so a batch's number gives its offset and contents.
 
-use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::consumers::{connect_error, socket_pair, spawn};
+use procfs_core::FromRead;
+use procfs_core::process::Io;
+
+use super::consumers::{connect_error, socket_pair};
 use super::feed::Feed;
 use super::frame::{BatchInfo, FETCH_BYTES, Header, encode_skip};
 use super::receiver::{confirm, receive};
 use crate::error::{BenchError, expect};
 use crate::reference::offset_count;
 use crate::series::LaggingConsumer;
-use crate::workload::driver::join;
 use crate::workload::partition::{Boundary, Fetch, Partition};
 use crate::workload::source::Source;
+use crate::workload::threads::{join, spawn};
 use crate::workload::verify::Totals;
 
 /// The pause after a visit of all partitions without a fetch.
@@ -175,8 +177,7 @@ impl Lagging<'_> {
 
 /// Returns the bytes that the calling thread has read from devices.
 fn thread_device_reads() -> Option<u64> {
-    let text = fs::read_to_string("/proc/thread-self/io").ok()?;
-    text.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok())
+    Some(Io::from_file("/proc/thread-self/io").ok()?.read_bytes)
 }
 
 #[cfg(test)]
@@ -187,8 +188,8 @@ mod tests {
     use kseg_log::OpenOptions;
 
     use super::*;
-    use crate::Workload;
     use crate::reference::Syncs;
+    use crate::workload::Workload;
     use crate::workload::broker::RollingFiles;
     use crate::workload::log::LogPartition;
 

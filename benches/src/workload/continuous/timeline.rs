@@ -5,7 +5,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 use crate::contest::Latency;
-use crate::details::DelayTrend;
+use crate::recorder::DelayTrend;
 
 /// The fewest windows that give an interval.
 const MIN_WINDOWS: usize = 6;
@@ -134,6 +134,10 @@ impl Timeline {
             self.measured.record(latency, bytes);
             self.trend.add(now.saturating_sub(latency), latency);
         }
+    }
+
+    pub(super) fn has_bytes(&self) -> bool {
+        self.steps.iter().chain([&self.step.period]).any(|step| step.bytes > 0)
     }
 
     pub(super) fn finish(&mut self) {
