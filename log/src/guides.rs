@@ -7,7 +7,6 @@
 pub mod replication {}
 
 #[doc = "[examples/loom]: #file 'examples/loom in the repository'"]
-#[doc = "[examples/loom/src/lib.rs]: #file 'examples/loom/src/lib.rs in the repository'"]
 #[doc = "[xtask/src/loom/faults.rs]: #file 'xtask/src/loom/faults.rs in the repository'"]
 #[doc = include_str!("../guides/loom.md")]
 #[doc = "<style>.docblock a[href='#file'] { color: inherit; pointer-events: none } a[href='#file']::after { content: ' (' attr(title) ')' }</style>"]
@@ -23,10 +22,10 @@ pub mod loom {}
 #[doc = "[on-disk-format#journal]: #file 'docs/on-disk-format.md in the repository'"]
 #[doc = "[on-disk-format#resume-points]: #file 'docs/on-disk-format.md in the repository'"]
 #[doc = "[open]: #file 'log/src/kafka/partition/open.rs in the repository'"]
-#[doc = "[open/checkpoint]: #file 'log/src/kafka/partition/open/checkpoint.rs in the repository'"]
+#[doc = "[open/checkpoint]: #file 'log/src/files/state.rs in the repository'"]
 #[doc = "[open/recovery]: #file 'log/src/kafka/partition/open/recovery.rs in the repository'"]
 #[doc = "[remove_in_place]: #file 'log/src/kafka/dir/remove_in_place.rs in the repository'"]
-#[doc = "[repair#the-journal]: crate::guides::repair#the-journal"]
+#[doc = "[repair#the-journal]: #file 'docs/repair.md in the repository'"]
 #[doc = "[replay]: #file 'log/src/embedded/dir/replay.rs in the repository'"]
 #[doc = "[upgrading]: #file 'docs/upgrading.md in the repository'"]
 #[doc = include_str!("../guides/recovery.md")]
@@ -34,23 +33,7 @@ pub mod loom {}
 pub mod recovery {}
 
 #[doc = "[archive]: #file 'docs/archive.md in the repository'"]
-#[doc = "[cli#a-brokers-directory]: #file 'docs/cli.md in the repository'"]
-#[doc = "[cli#memory-and-limits]: #file 'docs/cli.md in the repository'"]
-#[doc = "[cli#sizes-and-durations]: #file 'docs/cli.md in the repository'"]
-#[doc = "[cli#times]: #file 'docs/cli.md in the repository'"]
-#[doc = "[lost-files#limits]: #file 'docs/lost-files.md in the repository'"]
-#[doc = "[recovery]: crate::guides::recovery"]
-#[doc = "[recovery#missing-offsets]: crate::guides::recovery#missing-offsets"]
-#[doc = "[recovery#the-journal]: crate::guides::recovery#the-journal"]
-#[doc = "[topic-configuration]: crate::guides::topic_configuration"]
-#[doc = "[topic-configuration#tiered-topics]: crate::guides::topic_configuration#tiered-topics"]
-#[doc = "[troubleshooting]: #file 'docs/troubleshooting.md in the repository'"]
-#[doc = include_str!("../guides/repair.md")]
-#[doc = "<style>.docblock a[href='#file'] { color: inherit; pointer-events: none } a[href='#file']::after { content: ' (' attr(title) ')' }</style>"]
-pub mod repair {}
-
-#[doc = "[archive]: #file 'docs/archive.md in the repository'"]
-#[doc = "[repair#tiered-topics]: crate::guides::repair#tiered-topics"]
+#[doc = "[repair#tiered-topics]: #file 'docs/repair.md in the repository'"]
 #[doc = include_str!("../guides/topic-configuration.md")]
 #[doc = "<style>.docblock a[href='#file'] { color: inherit; pointer-events: none } a[href='#file']::after { content: ' (' attr(title) ')' }</style>"]
 pub mod topic_configuration {}

@@ -192,3 +192,33 @@ fn an_error_that_main_returns_prints_its_message() {
     let error = Cleaner::new(options).unwrap_err();
     assert_eq!(format!("{error:?}"), error.to_string());
 }
+
+#[test]
+fn a_pass_compacts_the_dirtiest_log_first() {
+    let disk = memory();
+    let clock = Arc::new(kseg_log::runtime::SystemClock);
+    let manager = Manager::new(ManagerOptions::default(), disk.clone(), clock).unwrap();
+    let mut cleaner = Cleaner::new(CleanerOptions::default()).unwrap();
+    let mut next = || manager.pass(&mut cleaner).cleaned.map(|(partition, ..)| partition.to_string());
+
+    let [cleaned, dirty] = ["/data/a-0", "/data/b-0"].map(|dir| {
+        let pairs = [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0")];
+        let config = LogConfig::from_pairs(pairs).unwrap();
+        let log =
+            Log::open_unreplicated(dir, OpenOptions { config, ..OpenOptions::new(disk.clone()) }).unwrap();
+        manager.add(Path::new("/data"), log.clone()).unwrap();
+        log
+    });
+    let add_segment = |log: &Log| {
+        log.append_record(Some(b"key"), Some(b"value")).unwrap();
+        log.sync().unwrap();
+        log.roll(None).unwrap();
+    };
+
+    add_segment(&cleaned);
+    assert_eq!(next().as_deref(), Some("a-0"));
+
+    add_segment(&cleaned);
+    add_segment(&dirty);
+    assert_eq!([next(), next(), next()], [Some("b-0".into()), Some("a-0".into()), None]);
+}

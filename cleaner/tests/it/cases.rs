@@ -59,8 +59,8 @@ fn selection_waits_for_a_roll_the_ratio_and_the_min_lag() {
 
     let lag = min_lag(1000);
     let young = TestLog::new(2, 100).times(0, 4001);
-    assert!(!is_selected(&young.sections(&lag, 5000), &lag));
-    assert!(is_selected(&young.sections(&lag, 5001), &lag));
+    assert!(!young.sections(&lag, 5000).is_eligible(&lag));
+    assert!(young.sections(&lag, 5001).is_eligible(&lag));
 }
 
 #[test]

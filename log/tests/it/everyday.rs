@@ -187,7 +187,8 @@ fn a_reader_of_a_closed_log_reads_no_other_log_at_its_path() {
         other.append_record(None, Some(b"new")).unwrap();
         other.close().unwrap();
 
-        assert!(matches!(reader.next_ref(), Err(Error::Closed { .. })));
+        let read = reader.next_ref();
+        assert!(matches!(read, Err(Error::Closed { .. })), "{read:?}");
     });
 }
 

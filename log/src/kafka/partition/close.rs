@@ -107,6 +107,7 @@ impl Log {
                         marks.set_high_watermark(end);
                     }
                     drop(marks);
+                    self.inner.high_watermark_moved(writer);
                     self.inner.settle_durable();
                     first = self.inner.checkpoint_closed();
                     self.inner.note_last_file();
