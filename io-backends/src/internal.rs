@@ -14,8 +14,8 @@ pub use crate::os::limits::descriptor_limit;
 pub use crate::os::writeback::model::CountedFile;
 pub use crate::slot_file::{SlotFile, Slots};
 pub use crate::sync::{
-    DiskId, JobClass, PerProcess, Timers, as_background, as_deferred, as_foreground, env, gives_way,
-    set_urgency, urgency,
+    DiskId, JobClass, PerProcess, SerialTimers, Timers, as_background, as_deferred, as_foreground, env,
+    gives_way, set_urgency, urgency,
 };
 
 pub mod escape {

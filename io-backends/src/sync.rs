@@ -84,7 +84,7 @@ pub use fork::PerProcess;
 pub use pool::JobClass;
 pub(crate) use priority::{Priority, priority};
 pub use priority::{as_background, as_deferred, as_foreground, gives_way, set_urgency, urgency};
-pub use timers::Timers;
+pub use timers::{SerialTimers, Timers};
 /// Locks for the inside of a disk in memory. A simulation does not switch threads at them, so each call is atomic.
 pub(crate) use unsimulated::{Mutex as DiskMutex, RwLock as DiskRwLock};
 

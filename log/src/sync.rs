@@ -1,7 +1,5 @@
 //! Locks, atomics, threads and clocks. They come from the environment, which a simulation or a loom model replaces.
 
-/// The channel to the scheduler thread, which never blocks on it.
-pub(crate) use crossbeam_channel::{Sender, TryRecvError, unbounded};
 pub(crate) use kseg_io_backends::internal::env;
 pub(crate) use kseg_io_backends::internal::env::atomic::{
     AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering,

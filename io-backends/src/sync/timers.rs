@@ -2,11 +2,14 @@
 //!
 //! That thread does no I/O, and ends when no job is left. A forked child starts with no jobs and gets its own thread.
 
+mod serial;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::serial::SerialTimers;
 use super::env::{self, Instant, Mutex, ProcessLocal, Thread};
 use super::fork::PerProcess;
 use super::{DiskId, Ordering, pool, real};
@@ -80,13 +83,7 @@ impl Timers {
 
     fn add(&self, state: &mut State, delay: Duration, work: Box<dyn FnOnce() + Send>) {
         self.was_used.store(true, Ordering::Relaxed);
-        let due = Instant::now() + delay.min(DELAY_MAX);
-
-        state.count += 1;
-        let number = state.count;
-        let is_first = state.order.first().is_none_or(|&(first, ..)| due < first);
-        state.order.insert((due, number, self.id));
-        state.jobs.insert((self.id, number), Job { due, disk: DiskId::current(), work });
+        let is_first = state.insert(self.id, due_after(delay), work);
 
         if is_first && let Some(thread) = &state.thread {
             thread.unpark();
@@ -127,12 +124,36 @@ impl State {
         Ok(())
     }
 
+    /// Adds a job, and returns whether it is due before all others.
+    fn insert(&mut self, owner: u64, due: Instant, work: Box<dyn FnOnce() + Send>) -> bool {
+        self.count += 1;
+        let is_first = self.next_due().is_none_or(|first| due < first);
+
+        self.order.insert((due, self.count, owner));
+        self.jobs.insert((owner, self.count), Job { due, disk: DiskId::current(), work });
+        is_first
+    }
+
+    fn next_due(&self) -> Option<Instant> {
+        self.order.first().map(|&(due, ..)| due)
+    }
+
+    /// Removes the first job if it is due.
+    fn take_due(&mut self, now: Instant) -> Option<Job> {
+        let &(due, number, owner) = self.order.first()?;
+        (due <= now).then(|| self.take(owner, number))
+    }
+
     fn take(&mut self, owner: u64, number: u64) -> Job {
         let job = self.jobs.remove(&(owner, number)).expect("the job is waiting");
         let was_ordered = self.order.remove(&(job.due, number, owner));
         debug_assert!(was_ordered, "each job has a place in the order");
         job
     }
+}
+
+fn due_after(delay: Duration) -> Instant {
+    Instant::now() + delay.min(DELAY_MAX)
 }
 
 /// Passes on the jobs as they become due, until none is left.
@@ -144,16 +165,15 @@ fn dispatch(shared: &Mutex<State>) {
     loop {
         let mut state = shared.lock();
         let now = Instant::now();
-        let wake_at = match state.order.first().copied() {
-            Some((due, number, owner)) if due <= now => {
-                let job = state.take(owner, number);
-                drop(state);
+        if let Some(job) = state.take_due(now) {
+            drop(state);
+            pool::DUE.run(job.disk, Box::new(pool::once(job.work)));
+            idle_since = None;
+            continue;
+        }
 
-                pool::DUE.run(job.disk, Box::new(pool::once(job.work)));
-                idle_since = None;
-                continue;
-            }
-            Some((due, ..)) => {
+        let wake_at = match state.next_due() {
+            Some(due) => {
                 idle_since = None;
                 due
             }

@@ -8,12 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_io_backends::DirAnchor;
-use kseg_io_backends::internal::Timers;
+use kseg_io_backends::internal::{SerialTimers, Timers};
 use tracing::warn;
 
 use crate::runtime::clock::{Clock, ManualClock};
-use crate::sync::env::{Instant, JoinHandle, current, park_timeout, run_as_job, spawn};
-use crate::sync::{Mutex, Sender, TryRecvError, unbounded, unless_panics};
+use crate::sync::{Mutex, unless_panics};
 
 /// A background task that runs once.
 pub type Task = Box<dyn FnOnce() + Send>;
@@ -106,13 +105,8 @@ impl Scheduler for DiskScheduler {
 ///
 /// Dropping it runs the tasks that are due and discards the rest. Files awaiting deletion are then removed
 /// when their log is next opened.
-pub struct ThreadScheduler {
-    sender: Option<Sender<ScheduledTask<Instant>>>,
-    /// The thread returns the tasks that it has not run, so that their state is dropped with the scheduler.
-    thread: Option<JoinHandle<Vec<Task>>>,
-    /// The process that has the thread.
-    process: u32,
-}
+#[derive(Debug)]
+pub struct ThreadScheduler(SerialTimers);
 
 impl ThreadScheduler {
     /// Starts the scheduler thread.
@@ -120,47 +114,7 @@ impl ThreadScheduler {
     /// # Errors
     /// Fails if the thread cannot be spawned.
     pub fn start() -> io::Result<Arc<Self>> {
-        let (sender, receiver) = unbounded::<ScheduledTask<Instant>>();
-        let thread = spawn("kseg-scheduler", move || {
-            let mut queue = BinaryHeap::new();
-            let mut number = 0;
-            loop {
-                let now = Instant::now();
-                while queue.peek().is_some_and(|Reverse(due): &Reverse<ScheduledTask<Instant>>| due.at <= now)
-                {
-                    if let Some(Reverse(due)) = queue.pop() {
-                        run_as_job(|| run_isolated(due.task));
-                    }
-                }
-                let wait = queue.peek().map_or(Duration::from_secs(3600), |Reverse(due)| {
-                    due.at.saturating_duration_since(Instant::now())
-                });
-                match receiver.try_recv() {
-                    Ok(mut due) => {
-                        number += 1;
-                        due.number = number;
-                        queue.push(Reverse(due));
-                    }
-                    Err(TryRecvError::Empty) => park_timeout(wait),
-                    Err(TryRecvError::Disconnected) => break,
-                }
-            }
-            let now = Instant::now();
-            let mut discarded = Vec::new();
-            while let Some(Reverse(due)) = queue.pop() {
-                if due.at > now {
-                    discarded.push(due.task);
-                } else {
-                    run_as_job(|| run_isolated(due.task));
-                }
-            }
-            discarded
-        })?;
-        Ok(Arc::new(ThreadScheduler {
-            sender: Some(sender),
-            thread: Some(thread),
-            process: std::process::id(),
-        }))
+        Ok(Arc::new(ThreadScheduler(SerialTimers::start("kseg-scheduler")?)))
     }
 }
 
@@ -177,39 +131,7 @@ impl Scheduler for ThreadScheduler {
     }
 
     fn schedule(&self, _name: &'static str, delay_ms: u64, task: Task) {
-        let now = Instant::now();
-        // Treat a delay that overflows the clock as never due.
-        let at =
-            now.checked_add(Duration::from_millis(delay_ms)).unwrap_or(now + Duration::from_secs(1 << 32));
-        if let (Some(sender), Some(handle)) = (&self.sender, &self.thread) {
-            // The receiver lives until the sender is dropped.
-            let _ = sender.send(ScheduledTask { at, number: 0, task });
-            handle.thread().unpark();
-        }
-    }
-}
-
-impl Drop for ThreadScheduler {
-    fn drop(&mut self) {
-        // A forked child can drop a store that its parent closed. The handle may name another thread by now.
-        if self.process != std::process::id() {
-            return std::mem::forget((self.sender.take(), self.thread.take()));
-        }
-
-        self.sender = None;
-        if let Some(thread) = self.thread.take() {
-            // A task may hold the last handle: the thread cannot wait for itself.
-            if thread.thread().id() != current().id() {
-                thread.thread().unpark();
-                drop(thread.join());
-            }
-        }
-    }
-}
-
-impl fmt::Debug for ThreadScheduler {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ThreadScheduler").finish_non_exhaustive()
+        self.0.schedule(Duration::from_millis(delay_ms), Box::new(move || run_isolated(task)));
     }
 }
 
@@ -286,7 +208,7 @@ impl Scheduler for SharedScheduler {
 /// [`advance`](Self::advance), in order of due time.
 pub struct ManualScheduler {
     clock: Arc<ManualClock>,
-    queue: Mutex<(u64, BinaryHeap<Reverse<ScheduledTask<i64>>>)>,
+    queue: Mutex<(u64, BinaryHeap<Reverse<ScheduledTask>>)>,
 }
 
 impl ManualScheduler {
@@ -344,50 +266,35 @@ impl fmt::Debug for ManualScheduler {
 }
 
 /// A queued task, ordered by due time and then by submission number.
-struct ScheduledTask<T> {
-    at: T,
+struct ScheduledTask {
+    at: i64,
     number: u64,
     task: Task,
 }
 
-impl<T: Ord> PartialEq for ScheduledTask<T> {
+impl PartialEq for ScheduledTask {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl<T: Ord> Eq for ScheduledTask<T> {}
+impl Eq for ScheduledTask {}
 
-impl<T: Ord> PartialOrd for ScheduledTask<T> {
+impl PartialOrd for ScheduledTask {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl<T: Ord> Ord for ScheduledTask<T> {
+impl Ord for ScheduledTask {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (&self.at, self.number).cmp(&(&other.at, other.number))
+        (self.at, self.number).cmp(&(other.at, other.number))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_forked_child_does_not_wait_for_its_parents_thread() {
-        let mut scheduler = Arc::into_inner(ThreadScheduler::start().unwrap()).unwrap();
-        let (resume, paused) = crossbeam_channel::bounded(0);
-        scheduler.schedule(
-            "paused",
-            0,
-            Box::new(move || paused.recv_timeout(Duration::from_secs(30)).unwrap()),
-        );
-
-        scheduler.process += 1;
-        drop(scheduler);
-        assert_eq!(resume.send(()), Ok(()));
-    }
 
     #[test]
     fn tasks_run_in_order_at_their_due_time() {
@@ -406,7 +313,7 @@ mod tests {
     #[test]
     fn a_panicking_task_does_not_stop_later_ones() {
         let scheduler = ThreadScheduler::start().expect("a thread");
-        let (sender, receiver) = unbounded();
+        let (sender, receiver) = std::sync::mpsc::channel();
 
         scheduler.schedule("test", 0, Box::new(|| std::panic::resume_unwind(Box::new(()))));
         scheduler.schedule("test", 1, Box::new(move || sender.send(7).expect("the test waits")));
