@@ -1,4 +1,4 @@
-//! An engine in another crate, which uses only the public API: positional reads and writes, without memory maps.
+//! An engine in another crate, which uses only the public API: positional reads and writes in eight methods.
 //!
 //! It appears as the column `positional` in the benchmark, and takes the same flags:
 //!
@@ -14,12 +14,11 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
-use std::time::Duration;
+use std::sync::Arc;
 
 use kseg_io_backends::{
-    Advice, Align, Backend, Done, FileCaps, Gather, IoError, MapAccess, MappedRegion, MappedWords, Namespace,
-    Op, OpenHow, RawFile, Reserve, StdBackend, Through, Ticket, Verdict,
+    Advice, Backend, Done, Gather, IoError, Namespace, Op, OpenHow, RawFile, Reserve, StdBackend, Through,
+    Ticket, Verdict,
 };
 use rustix::fs::FallocateFlags;
 
@@ -54,32 +53,23 @@ impl Backend for Positional {
             return Err(failed(ErrorKind::IsADirectory.into()));
         }
 
-        let descriptor = Descriptor { file, path: path.to_owned(), is_writable, words: RwLock::new(()) };
-        Ok(Arc::new(PositionalFile(Arc::new(descriptor))))
-    }
-
-    fn drive(&self, _max_wait: Duration) -> Result<usize, IoError> {
-        Ok(0)
+        Ok(Arc::new(PositionalFile { file, path: path.to_owned(), is_writable }))
     }
 }
 
-/// An open file, which its regions keep open too.
 #[derive(Debug)]
-struct Descriptor {
+struct PositionalFile {
     file: File,
     path: PathBuf,
     is_writable: bool,
-    /// Keeps a read from seeing half of a store, and a store from extending a file that is being truncated.
-    words: RwLock<()>,
 }
 
-impl Descriptor {
-    fn len(&self) -> io::Result<u64> {
+impl PositionalFile {
+    fn size(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }
 
-    fn read_at(&self, into: &mut [u8], at: u64) -> io::Result<usize> {
-        let _words = self.words.read().unwrap_or_else(PoisonError::into_inner);
+    fn read_fully(&self, into: &mut [u8], at: u64) -> io::Result<usize> {
         let mut done = 0;
         while done < into.len() {
             match self.file.read_at(&mut into[done..], at + done as u64) {
@@ -105,8 +95,6 @@ impl Descriptor {
 
     fn set_len(&self, len: u64) -> io::Result<u64> {
         self.check_change(len)?;
-
-        let _words = self.words.write().unwrap_or_else(PoisonError::into_inner);
         self.file.set_len(len)?;
         Ok(len)
     }
@@ -127,7 +115,7 @@ impl Descriptor {
                 }
             }
         }
-        self.len()
+        self.size()
     }
 
     /// Fails unless the file may be changed up to position `end`.
@@ -151,119 +139,50 @@ impl Descriptor {
     }
 }
 
-#[derive(Debug)]
-struct PositionalFile(Arc<Descriptor>);
-
 impl RawFile for PositionalFile {
     fn path(&self) -> PathBuf {
-        self.0.path.clone()
-    }
-
-    fn align(&self) -> Align {
-        Align::NONE
-    }
-
-    fn caps(&self) -> FileCaps {
-        let mut caps = FileCaps::NONE;
-        caps.descriptor = true;
-        caps
+        self.path.clone()
     }
 
     fn submit(&self, op: Op) -> Ticket {
-        let file = &self.0;
         let result = match op {
             Op::Write { at, data, through } => {
-                let written = file.write_at(&data, at);
-                let written = written.map_err(|error| file.error("write", error).with_range(at, data.len()));
+                let written = self.write_at(&data, at);
+                let written = written.map_err(|error| self.error("write", error).with_range(at, data.len()));
                 let written = match through {
                     Through::No => written,
-                    Through::Data => written.and_then(|count| file.sync(false).map(|_| count)),
+                    Through::Data => written.and_then(|count| self.sync(false).map(|_| count)),
                 };
                 return Ticket::ready(Done::written(written, data));
             }
-            Op::Flush { metadata } => file.sync(metadata),
-            Op::SetLen { len } => file.set_len(len).map_err(|error| file.error("truncate", error)),
+            Op::Flush { metadata } => self.sync(metadata),
+            Op::SetLen { len } => self.set_len(len).map_err(|error| self.error("truncate", error)),
             Op::Reserve { range, how } => {
-                file.reserve(range, how).map_err(|error| file.error("reserve", error))
+                self.reserve(range, how).map_err(|error| self.error("reserve", error))
             }
             Op::Advise { range, how } => {
                 // Advice may be ignored, but the benchmark's cold reads depend on this one.
                 if how == Advice::DontNeed {
                     let len = range.end.saturating_sub(range.start).try_into().ok();
-                    let _ = rustix::fs::fadvise(&file.file, range.start, len, rustix::fs::Advice::DontNeed);
+                    let _ = rustix::fs::fadvise(&self.file, range.start, len, rustix::fs::Advice::DontNeed);
                 }
                 Ok(0)
             }
-            _ => Err(file.error("submit", ErrorKind::Unsupported.into())),
+            _ => Err(self.error("submit", ErrorKind::Unsupported.into())),
         };
         Ticket::ready(Done::new(result))
     }
 
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {
-        self.0
-            .read_at(into, at)
-            .map_err(|error| self.0.error("read", error).with_range(at, into.len() as u64))
+        self.read_fully(into, at).map_err(|error| self.error("read", error).with_range(at, into.len() as u64))
     }
 
     fn len(&self) -> Result<u64, IoError> {
-        self.0.len().map_err(|error| self.0.error("stat", error))
-    }
-
-    fn map(&self, len: usize, access: MapAccess) -> Result<MappedRegion, IoError> {
-        if len as u64 > self.len()? {
-            return Err(self.0.error("map", io::Error::new(ErrorKind::InvalidInput, "the file is shorter")));
-        }
-        if access == MapAccess::Write && !self.0.is_writable {
-            return Err(self.0.error("map", ErrorKind::PermissionDenied.into()));
-        }
-
-        let words = Words { file: Arc::clone(&self.0), failure: Mutex::new(None) };
-        Ok(MappedRegion::custom(words, len, access))
+        self.size().map_err(|error| self.error("stat", error))
     }
 
     fn as_fd(&self) -> Option<BorrowedFd<'_>> {
-        Some(self.0.file.as_fd())
-    }
-}
-
-/// A region that takes a system call for each word. Only indexes use regions.
-struct Words {
-    file: Arc<Descriptor>,
-    /// The kind of the first failed load or store.
-    failure: Mutex<Option<ErrorKind>>,
-}
-
-impl Words {
-    fn note<T>(&self, result: io::Result<T>) {
-        if let Err(error) = result {
-            self.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error.kind());
-        }
-    }
-}
-
-impl MappedWords for Words {
-    fn load(&self, at: usize) -> [u8; 4] {
-        let mut word = [0; 4];
-        self.note(self.file.read_at(&mut word, at as u64));
-        word
-    }
-
-    fn store(&self, at: usize, bytes: [u8; 4]) {
-        let _words = self.file.words.write().unwrap_or_else(PoisonError::into_inner);
-        let at = at as u64;
-
-        let stored = self.file.len().and_then(|len| match at + 4 <= len {
-            true => self.file.file.write_all_at(&bytes, at),
-            false => Ok(()),
-        });
-        self.note(stored);
-    }
-
-    fn flush(&self) -> Result<(), IoError> {
-        match *self.failure.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(kind) => Err(self.file.error("sync of map", kind.into()).with_verdict(Verdict::Damaged)),
-            None => self.file.sync(false).map(drop),
-        }
+        Some(self.file.as_fd())
     }
 }
 

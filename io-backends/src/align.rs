@@ -24,6 +24,7 @@ impl Align {
     }
 
     /// Returns whether writes can use any position, size and buffer address.
+    #[doc(hidden)]
     pub fn is_none(&self) -> bool {
         self.offset.get() == 1 && self.memory.get() == 1
     }

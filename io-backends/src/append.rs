@@ -85,6 +85,7 @@ pub trait Appender: Debug + Send + Sync {
     /// cache and reads ahead of a scan.
     ///
     /// A truncation in the meantime makes the result invalid.
+    #[doc(hidden)]
     fn start_stable_read(&self, at: u64, len: usize) -> Ticket {
         Arc::clone(self.file()).start_read(at, len)
     }
@@ -118,6 +119,7 @@ pub trait Appender: Debug + Send + Sync {
     ///
     /// `meanwhile` is not called if no sync is needed, and it must not wait for this appender. Returns `None` without doing
     /// anything if another sync is running. The default always does so.
+    #[doc(hidden)]
     fn try_flush_during(&self, _meanwhile: &mut dyn FnMut()) -> Option<Result<u64, IoError>> {
         None
     }
@@ -126,6 +128,7 @@ pub trait Appender: Debug + Send + Sync {
     ///
     /// # Errors
     /// The same as [`Appender::flush`].
+    #[doc(hidden)]
     fn write_out(&self) -> Result<(), IoError> {
         if self.marks().stable() < self.marks().accepted() { self.flush().map(drop) } else { Ok(()) }
     }

@@ -1,7 +1,7 @@
 //! The three traits an engine implements: [`Backend`], [`Namespace`] and [`RawFile`].
 //!
-//! They are object-safe and know nothing about records. A method has a default only if that default is safe, so
-//! that a wrapper cannot inherit a wrong one by accident.
+//! They are object-safe and know nothing about records. A method has a default only if that default is correct for
+//! every engine. Wrappers implement [`Wrapper`](crate::custom::Wrapper) instead.
 //!
 //! Every engine follows these rules:
 //! - Handles and maps stay usable after their file is renamed or removed.
@@ -11,6 +11,7 @@
 //!   order.
 //! - `EINTR` is never returned.
 
+pub(crate) mod probe;
 pub(crate) mod relief;
 pub(crate) mod relieved;
 
@@ -20,7 +21,7 @@ use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 
@@ -67,23 +68,12 @@ pub trait Backend: Debug + Send + Sync + 'static {
 
     /// Checks that files can be written in `dir`, or in its nearest existing ancestor, with this backend's cache mode.
     ///
-    /// It may create and remove a temporary file. The default accepts every directory, and a wrapper should forward the call.
+    /// It may create and remove a temporary file. The default does so with [`open`](Self::open), and writes one block to it.
     ///
     /// # Errors
     /// Returns [`Verdict::Unsupported`](crate::Verdict::Unsupported) with the cause and a remedy.
-    fn check_dir(&self, _dir: &Path) -> Result<(), IoError> {
-        Ok(())
-    }
-
-    /// Processes completed operations on the calling thread and returns their number.
-    ///
-    /// Waits at most `max_wait` for the first. The default returns 0 immediately, as blocking engines do. `uring` needs no such call, and
-    /// counts each completed operation once if its result has not been taken.
-    ///
-    /// # Errors
-    /// Fails only if the engine itself is broken. An operation's error is reported through its ticket.
-    fn drive(&self, _max_wait: Duration) -> Result<usize, IoError> {
-        Ok(0)
+    fn check_dir(&self, dir: &Path) -> Result<(), IoError> {
+        probe::check_by_writing(self, dir)
     }
 }
 
@@ -187,10 +177,8 @@ pub trait Namespace: Debug + Send + Sync {
     /// Returns `true` if `path` is known to have an exclusive [`lock`](Self::lock), or to be the directory of a
     /// [`lock_subdir`](Self::lock_subdir), in any process. Takes no lock and creates no file.
     ///
-    /// This is a hint: `false` can also mean that the state is unknown, and the default always returns it.
-    fn is_locked(&self, _path: &Path) -> bool {
-        false
-    }
+    /// This is a hint: `false` can also mean that the state is unknown.
+    fn is_locked(&self, path: &Path) -> bool;
 
     /// Locks the existing directory `dir` exclusively, and takes a shared lock on the file `parent_lock` in its parent, until the
     /// result is dropped. Does not wait.
@@ -198,20 +186,9 @@ pub trait Namespace: Debug + Send + Sync {
     /// Sibling directories can be locked at the same time. A [`lock`](Self::lock) on the parent's file conflicts in both orders,
     /// in any process. Symbolic links are resolved first. The file is created if it is missing, unless the parent is not writable.
     ///
-    /// Backends and wrappers should override this method. The default has no shared lock: it checks that the parent's file is
-    /// not locked now, and holds a lock on the file `<dir><parent_lock>`.
-    ///
     /// # Errors
     /// Kind [`WouldBlock`](std::io::ErrorKind::WouldBlock) on a conflict, with the contended path.
-    fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
-        let parent = dir.with_file_name(parent_lock);
-        if self.stat(&parent)?.is_some() {
-            drop(self.lock(&parent)?);
-        }
-        let mut own = dir.components().as_path().as_os_str().to_owned();
-        own.push(parent_lock);
-        self.lock(Path::new(&own))
-    }
+    fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError>;
 
     /// Claims an existing directory for exclusive use within this process, until the result is dropped. Does
     /// not wait.
@@ -228,17 +205,13 @@ pub trait Namespace: Debug + Send + Sync {
 
     /// Returns the number of free bytes on the file system of `path`, or `None` if that is unknown. Only a hint.
     ///
-    /// An engine on real files must override it, and a wrapper must forward it. A store needs it to prepare for a full disk.
-    fn available_space(&self, _path: &Path) -> Option<u64> {
-        None
-    }
+    /// A store needs it to prepare for a full disk.
+    fn available_space(&self, path: &Path) -> Option<u64>;
 
     /// Returns whether the first change of the file at `path`, even a rename, may copy all of it, as on overlayfs.
     ///
-    /// This is a hint, with which a log removes a segment without renaming it first. A wrapper should forward it.
-    fn copies_on_change(&self, _path: &Path) -> bool {
-        false
-    }
+    /// This is a hint, with which a log removes a segment without renaming it first.
+    fn copies_on_change(&self, path: &Path) -> bool;
 }
 
 /// Implements [`Namespace::start_sync`] with the blocking calls.
@@ -272,6 +245,7 @@ impl<'n> dyn Namespace + 'n {
     ///
     /// # Errors
     /// Fails if a sync fails. Ancestors that are unreadable or on a read-only file system are skipped.
+    #[doc(hidden)]
     pub fn sync_ancestors(&self, dir: &Path) -> Result<(), IoError> {
         use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
         for parent in dir.ancestors().skip(1) {
@@ -381,11 +355,19 @@ pub trait RawFile: Debug + Send + Sync {
     fn path(&self) -> PathBuf;
 
     /// Returns the alignment that writes require, except those allowed by
-    /// [`AppendPlan::unaligned`](crate::AppendPlan::unaligned). It never changes for a handle.
-    fn align(&self) -> Align;
+    /// [`AppendPlan::unaligned`](crate::custom::AppendPlan::unaligned). It never changes for a handle.
+    ///
+    /// The default requires none.
+    fn align(&self) -> Align {
+        Align::NONE
+    }
 
     /// Returns the file's optional capabilities. They never change for a handle.
-    fn caps(&self) -> FileCaps;
+    ///
+    /// The default has none, except the descriptor if there is one.
+    fn caps(&self) -> FileCaps {
+        FileCaps { descriptor: self.as_fd().is_some(), ..FileCaps::NONE }
+    }
 
     /// Starts an operation and returns a ticket for its result.
     ///
@@ -453,13 +435,11 @@ pub trait RawFile: Debug + Send + Sync {
     /// Returns [`Verdict::Misuse`](crate::Verdict::Misuse) if `len` exceeds the file length, or for a
     /// writable map while a [`RawFile::map_view`] view is alive.
     fn map(&self, _len: usize, _access: MapAccess) -> Result<MappedRegion, IoError> {
-        let why =
-            "the backend cannot map files; implement `RawFile::map`, or clear `FileCaps::mapped_indexes`";
-        Err(IoError::because("map", self.path(), std::io::ErrorKind::Unsupported, why))
+        Err(no_maps(self))
     }
 
-    /// Returns an immutable view of `range`, without copying if the engine supports that. The `memory` engine
-    /// copies.
+    /// Returns an immutable view of `range`, without copying if the engine supports that. The default and the
+    /// `memory` engine copy.
     ///
     /// Use it for sealed files. While the view is alive, the engine refuses to overwrite, truncate or
     /// writably map its bytes. A direct I/O append can still complete the partial last block.
@@ -474,32 +454,14 @@ pub trait RawFile: Debug + Send + Sync {
     /// [`Namespace::lock`] does not ensure this, because locks are advisory.
     ///
     /// Overwriting the bytes is undefined behavior. Reading them after a truncation or a disk error raises `SIGBUS`.
-    #[allow(unsafe_code, deprecated, reason = "states the contract that `map_bytes` lacks")]
+    #[allow(unsafe_code, reason = "states the contract of a memory map")]
     unsafe fn map_view(&self, range: Range<u64>) -> Result<Bytes, IoError> {
-        self.map_bytes(range)
+        copy_range(self, range)
     }
 
-    /// Implements [`RawFile::map_view`]. The default copies the bytes. A backend that can map files
-    /// overrides it, and a wrapper that does not change the bytes forwards it under `#[allow(deprecated)]`.
+    /// Returns the file descriptor, if there is one, for `sendfile` and to identify the file.
     ///
-    /// This method is unsound: callers must meet the safety contract of `map_view`, although it is not `unsafe`.
-    #[deprecated(note = "unsound if the file changes; use `read_at`, or the unsafe `map_view`")]
-    fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
-        let len = self.len()?;
-        let size = range.end.checked_sub(range.start).filter(|_| range.end <= len);
-        if let Some(size) = size.and_then(|size| usize::try_from(size).ok()) {
-            let mut bytes = vec![0; size];
-            if self.read_at(&mut bytes, range.start)? == size {
-                return Ok(bytes.into());
-            }
-        }
-        let why = format!("the range {range:?} is not within the file's {len} bytes");
-        Err(IoError::because("map", self.path(), std::io::ErrorKind::InvalidInput, why))
-    }
-
-    /// Returns the file descriptor, if there is one, for use with `sendfile`.
-    ///
-    /// Do not write or truncate through it: that bypasses this crate's safety checks. A wrapper that changes the bytes must return
+    /// Do not write or truncate through it: that bypasses this crate's safety checks. A backend that changes the bytes must return
     /// `None`.
     fn as_fd(&self) -> Option<BorrowedFd<'_>>;
 
@@ -510,7 +472,8 @@ pub trait RawFile: Debug + Send + Sync {
         true
     }
 
-    /// Notifies a simulated disk that a wrapper made a sync of this file fail. An engine keeps the default.
+    /// Notifies a simulated disk that a wrapper made a sync of this file fail.
+    #[doc(hidden)]
     fn sync_failed(&self) {}
 
     /// Splits a file of [`Relief::wrap`] into its parts. Any other file keeps the default.
@@ -518,6 +481,27 @@ pub trait RawFile: Debug + Send + Sync {
     fn without_relief(&self) -> Option<(Arc<dyn RawFile>, Relief)> {
         None
     }
+}
+
+/// Returns the error of [`RawFile::map`] for a file that has no maps.
+pub(crate) fn no_maps(file: &(impl RawFile + ?Sized)) -> IoError {
+    let why = "the backend cannot map files; implement `RawFile::map`, or clear `FileCaps::mapped_indexes`";
+    IoError::because("map", file.path(), std::io::ErrorKind::Unsupported, why)
+}
+
+/// Implements [`RawFile::map_view`] with a copy.
+pub(crate) fn copy_range(file: &(impl RawFile + ?Sized), range: Range<u64>) -> Result<Bytes, IoError> {
+    let len = file.len()?;
+    let size = range.end.checked_sub(range.start).filter(|_| range.end <= len);
+    if let Some(size) = size.and_then(|size| usize::try_from(size).ok()) {
+        let mut bytes = vec![0; size];
+        if file.read_at(&mut bytes, range.start)? == size {
+            return Ok(bytes.into());
+        }
+    }
+
+    let why = format!("the range {range:?} is not within the file's {len} bytes");
+    Err(IoError::because("map", file.path(), std::io::ErrorKind::InvalidInput, why))
 }
 
 /// Reads up to `len` bytes at `at` into a new buffer, on this thread.

@@ -1,10 +1,11 @@
 //! The types that only the author of a backend needs.
 //!
-//! A backend implements [`Backend`](crate::Backend) and [`RawFile`](crate::RawFile). The
+//! An engine implements [`Backend`](crate::Backend) and [`RawFile`](crate::RawFile), and a wrapper implements [`Wrapper`]. The
 //! [guide](crate::guides::custom_backends) has the steps.
 //!
 //! | Task | Items |
 //! |---|---|
+//! | Wrap another backend | [`Wrapper`], [`Wrapped`], [`Request`] |
 //! | Describe a file, which selects its appender | [`FileCaps`], [`AppendPlan`], [`Space`] |
 //! | Require aligned writes | [`Align`], [`aligned_bytes`], [`page_size`] |
 //! | Complete an operation later | [`Completer`], [`SlotTable`] |
@@ -17,3 +18,6 @@ pub use crate::engine::slot_table::SlotTable;
 pub use crate::os::aligned_buf::aligned_bytes;
 pub use crate::os::mmap::{MapAccess, MappedRegion, MappedWords, page_size};
 pub use crate::ticket::Completer;
+pub use crate::wrapper::Wrapper;
+pub use crate::wrapper::backend::Wrapped;
+pub use crate::wrapper::request::{Outcome, Request};

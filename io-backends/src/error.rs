@@ -24,8 +24,8 @@ pub enum Verdict {
     Misuse,
     /// Data may be lost or corrupt: a sync or write failed, or the file is shorter than expected.
     Damaged,
-    /// The operation was not attempted, because an earlier error disabled writing. See
-    /// [`IoError::fenced_by`].
+    /// The operation was not attempted, because an earlier error disabled writing. The message includes that
+    /// error.
     Fenced,
     /// The file or directory does not exist.
     Absent,
@@ -100,10 +100,8 @@ impl fmt::Display for Verdict {
 }
 
 /// An error from an operation on a file or directory. It is the size of one pointer.
-#[derive(Debug)]
 pub struct IoError(Box<Inner>);
 
-#[derive(Debug)]
 struct Inner {
     op: &'static str,
     path: PathBuf,
@@ -166,6 +164,7 @@ impl IoError {
     }
 
     /// Returns the name of the failed operation for display, such as `"write"` or `"rename"`.
+    #[doc(hidden)]
     pub fn op(&self) -> &'static str {
         self.0.op
     }
@@ -176,11 +175,13 @@ impl IoError {
     }
 
     /// Returns the file position of the failed operation, if it had one.
+    #[doc(hidden)]
     pub fn at(&self) -> Option<u64> {
         self.0.at
     }
 
     /// Returns the size of the failed operation in bytes, if it had one.
+    #[doc(hidden)]
     pub fn size(&self) -> Option<u64> {
         self.0.size
     }
@@ -219,9 +220,17 @@ impl IoError {
     }
 
     /// Returns the earlier error that disabled writing, if this error is [`Verdict::Fenced`].
+    #[doc(hidden)]
     pub fn fenced_by(&self) -> Option<&IoError> {
         let inner = self.0.source.get_ref()?.downcast_ref::<FencedBy>()?;
         Some(&inner.0)
+    }
+}
+
+/// Prints the message, because `main` shows a returned error in this form.
+impl fmt::Debug for IoError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }
 

@@ -17,6 +17,7 @@ pub use crate::sync::{
     DiskId, JobClass, PerProcess, SerialTimers, Timers, as_background, as_deferred, as_foreground, env,
     gives_way, set_urgency, urgency,
 };
+pub use crate::wrapper::file::WrappedFile;
 
 pub mod escape {
     pub use crate::escape::*;

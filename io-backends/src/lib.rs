@@ -74,6 +74,7 @@ mod sync;
 mod testing;
 mod ticket;
 mod units;
+mod wrapper;
 
 pub use crate::{
     append::group_commit::SyncHandle,
@@ -95,6 +96,7 @@ pub use crate::{
     spec::{BackendSpec, Cache, Engine, Opened, SpecError, open},
     sync::spawn_blocking,
     ticket::Ticket,
+    wrapper::request::Call,
 };
 
 // The user guides also show these five at the root.
@@ -108,7 +110,6 @@ pub use crate::engine::uring::UringBackend;
 pub use crate::{
     testing::conformance,
     testing::faulty::{Fault, Faulty},
-    testing::hook::Call,
     testing::metered::{Metered, Tally},
     testing::power_loss::{Loss, PowerLoss},
     testing::watched::{Moment, Watched},

@@ -114,11 +114,13 @@ pub struct Opened {
 impl BackendSpec {
     /// Returns every valid combination of engine and cache mode, with default options, in the order used by
     /// benchmark reports.
+    #[doc(hidden)]
     pub fn all() -> impl Iterator<Item = BackendSpec> {
         NAMES.iter().map(|(_, engine, cache)| BackendSpec::new(*engine, *cache))
     }
 
     /// Creates a specification with default options.
+    #[doc(hidden)]
     pub fn new(engine: Engine, cache: Cache) -> Self {
         Self { engine, cache, options: Options::default() }
     }
@@ -128,6 +130,7 @@ impl BackendSpec {
     ///
     /// # Errors
     /// Returns the error of the first invalid specification.
+    #[doc(hidden)]
     pub fn parse_list(text: &str) -> Result<Vec<BackendSpec>, SpecError> {
         let mut each: Vec<String> = Vec::new();
         for item in text.split(',').map(str::trim) {
@@ -159,7 +162,7 @@ impl BackendSpec {
     ///
     /// # Errors
     /// Fails if the combination of engine, cache mode and options is invalid, or if the backend is
-    /// unavailable. [`SpecError::unavailable`] then gives the cause and a remedy.
+    /// unavailable. The error then gives the cause and a remedy.
     pub fn open_in(self, dir: &Path) -> Result<Opened, SpecError> {
         self.open_at(Some(dir))
     }
@@ -383,7 +386,7 @@ pub fn open(spec: &str) -> Result<Arc<dyn Backend>, SpecError> {
 }
 
 /// An error for a backend specification that is invalid or unavailable on this system.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SpecError {
     /// The rejected specification.
@@ -402,11 +405,19 @@ enum Reason {
 
 impl SpecError {
     /// Returns the cause and a remedy if the specification is valid but this system does not support it.
+    #[doc(hidden)]
     pub fn unavailable(&self) -> Option<&Unavailable> {
         match &self.why {
             Reason::Unavailable(unavailable, _) => Some(unavailable),
             _ => None,
         }
+    }
+}
+
+/// Prints the message, because `main` shows a returned error in this form.
+impl fmt::Debug for SpecError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }
 

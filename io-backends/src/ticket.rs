@@ -6,7 +6,7 @@ use std::io;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use crate::error::IoError;
@@ -43,6 +43,7 @@ enum State {
 
 impl Ticket {
     /// Creates a ticket for an operation that has already completed.
+    #[inline]
     pub fn ready(done: Done) -> Self {
         Self(State::Ready(done))
     }
@@ -80,7 +81,7 @@ impl Ticket {
     /// Blocks until the operation completes and returns its result.
     ///
     /// # Panics
-    /// Panics if the result was already taken by [`Ticket::try_take`] or by awaiting the ticket.
+    /// Panics if the result was already taken by awaiting the ticket.
     pub fn wait(self) -> Done {
         match self.0 {
             State::Ready(done) => done,
@@ -95,6 +96,7 @@ impl Ticket {
 
     /// Returns whether the result has arrived and has not been taken. Unlike [`try_take`](Self::try_take), it does not
     /// advance an operation of a simulated disk.
+    #[doc(hidden)]
     pub fn is_ready(&self) -> bool {
         match &self.0 {
             State::Ready(_) => true,
@@ -103,8 +105,15 @@ impl Ticket {
         }
     }
 
+    /// Returns the result of a ticket that was created [`ready`](Self::ready).
+    #[inline]
+    pub(crate) fn peek(&self) -> Option<&Done> {
+        if let State::Ready(done) = &self.0 { Some(done) } else { None }
+    }
+
     /// Takes the result without blocking. Returns `None` if the operation is pending or the result was
     /// already taken.
+    #[doc(hidden)]
     pub fn try_take(&mut self) -> Option<Done> {
         match mem::replace(&mut self.0, State::Taken) {
             State::Ready(done) => Some(done),
@@ -180,10 +189,6 @@ impl Completer {
         let unclaimed = Arc::into_inner(slot).and_then(|slot| slot.answer.into_inner().take()?.data);
         FollowUp { waker, unclaimed }
     }
-
-    pub(crate) fn receipt(&self) -> Receipt {
-        Receipt(self.0.as_ref().map_or_else(Weak::new, Arc::downgrade))
-    }
 }
 
 /// The steps after a delivery that can run any code.
@@ -207,21 +212,6 @@ impl FollowUp {
             let free = move || drop(catch_unwind(AssertUnwindSafe(|| drop(buffers))));
             spawn_job(JobKind::Destructor, DiskId::UNKNOWN, free);
         }
-    }
-}
-
-/// A reference to a ticket that does not keep its result alive.
-pub(crate) struct Receipt(Weak<Slot>);
-
-impl Receipt {
-    /// Returns whether the ticket has a result that has not been taken.
-    pub(crate) fn is_unclaimed(&self) -> bool {
-        self.0.upgrade().is_some_and(|slot| matches!(*slot.answer.lock(), Answer::Given(_)))
-    }
-
-    /// Returns whether the ticket still exists.
-    pub(crate) fn is_alive(&self) -> bool {
-        self.0.strong_count() > 0
     }
 }
 

@@ -10,10 +10,17 @@ const SIZES: &str = "write a size such as 4096, 4KiB, 500MB or 1.5GiB";
 const DURATIONS: &str = "write a duration such as 500ms, 10s, 90m, 12h or 7d";
 
 /// The reason why a size or a duration is refused, with valid examples.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct UnitError {
     cause: &'static str,
     examples: &'static str,
+}
+
+/// Prints the message, because `main` shows a returned error in this form.
+impl fmt::Debug for UnitError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
 }
 
 impl fmt::Display for UnitError {

@@ -3,10 +3,6 @@
 //! Each model lists its expected outcomes, so that it cannot pass without its threads interleaving.
 #![cfg(loom)]
 
-#[macro_use]
-#[path = "support/forward.rs"]
-mod forward;
-
 #[path = "loom/cache.rs"]
 mod cache;
 #[path = "loom/environment.rs"]
@@ -24,7 +20,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kseg_io_backends::custom::{SlotTable, Space};
+use kseg_io_backends::custom::{SlotTable, Space, Wrapper};
+use kseg_io_backends::internal::WrappedFile;
 use kseg_io_backends::{
     Align, Appender, Backend, Done, FileCaps, IoError, MapAccess, MappedRegion, MemoryBackend, Op, OpenHow,
     Overlay, RawFile, Through, Ticket, appender, flush_all,
@@ -85,16 +82,15 @@ fn reader_never_sees_past_accepted() {
 /// A file that records its length at the start of each sync and can inject sync failures.
 #[derive(Debug)]
 struct Watched {
-    file: Arc<dyn RawFile>,
     synced: Mutex<u64>,
     syncs: Mutex<usize>,
     fails: bool,
 }
 
 impl Watched {
-    fn new(fails: bool) -> Arc<Self> {
+    fn new(fails: bool) -> Arc<WrappedFile<Self>> {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
-        Arc::new(Watched { file, synced: Mutex::new(0), syncs: Mutex::new(0), fails })
+        Arc::new(WrappedFile::new(file, Watched { synced: Mutex::new(0), syncs: Mutex::new(0), fails }))
     }
 
     fn syncs(&self) -> usize {
@@ -106,29 +102,22 @@ impl Watched {
     }
 }
 
-impl RawFile for Watched {
-    forward_to!(file);
+impl Wrapper for Watched {
+    const CHANGES_BYTES: bool = false;
+    const IS_REPEATABLE: bool = true;
 
-    fn align(&self) -> Align {
-        self.file.align()
-    }
-
-    fn caps(&self) -> FileCaps {
-        self.file.caps()
-    }
-
-    fn submit(&self, op: Op) -> Ticket {
+    fn submit(&self, file: &dyn RawFile, op: Op, _: impl Fn(Op) -> Ticket) -> Ticket {
         if let Op::Flush { .. } = op {
             *self.syncs.lock().unwrap() += 1;
             if self.fails {
                 let error = std::io::Error::from_raw_os_error(5);
-                return Ticket::ready(Done::new(Err(IoError::new("fdatasync", self.file.path(), error))));
+                return Ticket::ready(Done::new(Err(IoError::new("fdatasync", file.path(), error))));
             }
-            let len = self.file.len().unwrap();
+            let len = file.len().unwrap();
             thread::yield_now();
             *self.synced.lock().unwrap() = len;
         }
-        self.file.submit(op)
+        file.submit(op)
     }
 }
 
@@ -147,7 +136,7 @@ fn a_sync_covers_only_bytes_that_were_stable_at_its_start() {
         let stable = log.marks().stable();
         let durable = log.flush().unwrap();
         assert_eq!(log.marks().durable(), durable);
-        let synced = file.synced();
+        let synced = file.wrapper().synced();
         assert!(stable <= durable && durable <= synced);
         writer.join().unwrap();
         assert_eq!(log.flush().unwrap(), 5);
@@ -181,10 +170,10 @@ fn group_commit_acknowledges_nothing_before_its_sync() {
     model([1, 2], || {
         let file = Watched::new(false);
         let log = appender(Arc::clone(&file) as Arc<dyn RawFile>, 0).unwrap();
-        let write = |log: &Arc<dyn Appender>, file: &Watched| {
+        let write = |log: &Arc<dyn Appender>, file: &WrappedFile<Watched>| {
             let (range, durability) = log.append_durable(Bytes::from_static(b"abc").into()).unwrap();
             let durable = durability.wait().unwrap();
-            assert!(range.end <= durable && durable <= file.synced());
+            assert!(range.end <= durable && durable <= file.wrapper().synced());
         };
         let other = {
             let (log, file) = (Arc::clone(&log), Arc::clone(&file));
@@ -193,7 +182,7 @@ fn group_commit_acknowledges_nothing_before_its_sync() {
         write(&log, &file);
         other.join().unwrap();
         assert_eq!(log.marks().durable(), 6);
-        file.syncs()
+        file.wrapper().syncs()
     });
 }
 
@@ -204,9 +193,9 @@ fn groups_in_opposite_orders_do_not_wait_for_each_other() {
         let files = [Watched::new(false), Watched::new(false)];
         let logs = files.clone().map(|file| appender(file, 0).unwrap());
         logs.iter().for_each(|log| append(&**log, b"abc"));
-        let flush = |logs: &[Arc<dyn Appender>], files: &[Arc<Watched>]| {
+        let flush = |logs: &[Arc<dyn Appender>], files: &[Arc<WrappedFile<Watched>>]| {
             assert!(flush_all(logs).into_iter().all(|durable| durable.unwrap() == 3));
-            assert!(files.iter().all(|file| file.synced() == 3));
+            assert!(files.iter().all(|file| file.wrapper().synced() == 3));
         };
 
         let (reversed, same_files) = ([Arc::clone(&logs[1]), Arc::clone(&logs[0])], files.clone());
@@ -214,7 +203,7 @@ fn groups_in_opposite_orders_do_not_wait_for_each_other() {
             thread::Builder::new().stack_size(1 << 17).spawn(move || flush(&reversed, &same_files)).unwrap();
         flush(&logs, &files);
         other.join().unwrap();
-        files.map(|file| file.syncs())
+        files.map(|file| file.wrapper().syncs())
     });
 }
 
@@ -231,7 +220,7 @@ fn a_failed_sync_in_a_group_reaches_its_other_waiter() {
         let results: Vec<_> = flush_all(&logs).into_iter().map(Result::ok).collect();
         assert_eq!(results, [None, Some(3)]);
         other.join().unwrap();
-        files.map(|file| file.syncs())
+        files.map(|file| file.wrapper().syncs())
     });
 }
 
@@ -251,7 +240,7 @@ fn group_commit_wakes_blocking_and_async_waiters() {
         };
         assert!(block_on(awaited).unwrap() >= 3);
         other.join().unwrap();
-        file.syncs()
+        file.wrapper().syncs()
     });
 }
 
@@ -263,7 +252,7 @@ fn a_handle_that_is_only_awaited_is_served() {
         let log = appender(Arc::clone(&file) as Arc<dyn RawFile>, 0).unwrap();
         let (_, durability) = log.append_durable(Bytes::from_static(b"abc").into()).unwrap();
         assert_eq!(block_on(durability).unwrap(), 3);
-        file.syncs()
+        file.wrapper().syncs()
     });
 }
 
@@ -288,7 +277,7 @@ fn a_failed_sync_fails_every_waiter() {
         block_on(awaited).unwrap_err();
         let appended = other.join().unwrap();
         assert!(log.marks().fenced() && log.flush().is_err());
-        assert_eq!((log.marks().durable(), file.syncs()), (0, 1));
+        assert_eq!((log.marks().durable(), file.wrapper().syncs()), (0, 1));
         appended
     });
 }
@@ -319,20 +308,22 @@ impl Late {
 
     fn of(file: Arc<dyn RawFile>, unaligned: bool) -> (Arc<dyn RawFile>, Arc<dyn Appender>) {
         let late = Late { file: Arc::clone(&file), unaligned, in_flight: Arc::default() };
+        let late = WrappedFile::new(Arc::clone(&file), late);
         (file, appender(Arc::new(late), 0).unwrap())
     }
 }
 
-impl RawFile for Late {
-    forward_to!(file);
+impl Wrapper for Late {
+    const CHANGES_BYTES: bool = false;
+    const IS_REPEATABLE: bool = true;
 
-    fn align(&self) -> Align {
+    fn align(&self, _: &dyn RawFile) -> Align {
         let block = BLOCK.try_into().unwrap();
         Align::new(block, block, block)
     }
 
-    fn caps(&self) -> FileCaps {
-        let mut caps = self.file.caps();
+    fn caps(&self, file: &dyn RawFile) -> FileCaps {
+        let mut caps = file.caps();
         caps.parallel_append = true;
         caps.plan.depth = 2;
         caps.plan.chunk = BLOCK;
@@ -340,7 +331,7 @@ impl RawFile for Late {
         caps
     }
 
-    fn submit(&self, op: Op) -> Ticket {
+    fn submit(&self, file: &dyn RawFile, op: Op, _: impl Fn(Op) -> Ticket) -> Ticket {
         match &op {
             Op::Write { at, data, .. } => {
                 let unit = u64::from(BLOCK);
@@ -363,7 +354,7 @@ impl RawFile for Late {
                 });
                 ticket
             }
-            _ => self.file.submit(op),
+            _ => file.submit(op),
         }
     }
 }
@@ -437,24 +428,17 @@ fn an_unaligned_write_runs_exclusively() {
 
 /// A file that allows concurrent writes and completes them immediately.
 #[derive(Debug)]
-struct AtOnce(Arc<dyn RawFile>);
+struct AtOnce;
 
-impl RawFile for AtOnce {
-    forward_to!(0);
+impl Wrapper for AtOnce {
+    const CHANGES_BYTES: bool = false;
+    const IS_REPEATABLE: bool = true;
 
-    fn align(&self) -> Align {
-        self.0.align()
-    }
-
-    fn caps(&self) -> FileCaps {
-        let mut caps = self.0.caps();
+    fn caps(&self, file: &dyn RawFile) -> FileCaps {
+        let mut caps = file.caps();
         caps.parallel_append = true;
         caps.plan.at_once = 16;
         caps
-    }
-
-    fn submit(&self, op: Op) -> Ticket {
-        self.0.submit(op)
     }
 }
 
@@ -463,7 +447,7 @@ impl RawFile for AtOnce {
 fn a_write_that_bypasses_the_tail_is_readable() {
     model(READ_OUTCOMES, || {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
-        let log = appender(Arc::new(AtOnce(file)), 0).unwrap();
+        let log = appender(Arc::new(WrappedFile::new(file, AtOnce)), 0).unwrap();
         let found = read_during_appends(&log);
         assert_eq!((log.marks().stable(), log.flush().unwrap()), (8, 8));
         found
@@ -476,7 +460,7 @@ fn buffered_appends_are_readable_and_written_by_the_flush() {
     // Outcome: (durable mark, bytes read earlier).
     model([(2, 2), (4, 2), (4, 4)], || {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
-        let log = appender(Arc::new(AtOnce(Arc::clone(&file))), 0).unwrap();
+        let log = appender(Arc::new(WrappedFile::new(Arc::clone(&file), AtOnce)), 0).unwrap();
         append(&*log, b"a");
         append(&*log, b"b");
         log.flush().unwrap();
@@ -577,26 +561,23 @@ fn a_handle_is_not_completed_by_replacement_bytes() {
 
 /// A file that uses zero-filled preallocation and records the requested ranges.
 #[derive(Debug)]
-struct ZerosAhead(Arc<dyn RawFile>, Mutex<Vec<std::ops::Range<u64>>>);
+struct ZerosAhead(Mutex<Vec<std::ops::Range<u64>>>);
 
-impl RawFile for ZerosAhead {
-    forward_to!(0);
+impl Wrapper for ZerosAhead {
+    const CHANGES_BYTES: bool = false;
+    const IS_REPEATABLE: bool = true;
 
-    fn align(&self) -> Align {
-        self.0.align()
-    }
-
-    fn caps(&self) -> FileCaps {
-        let mut caps = self.0.caps();
+    fn caps(&self, file: &dyn RawFile) -> FileCaps {
+        let mut caps = file.caps();
         caps.plan.space = Space::Zeroed(8);
         caps
     }
 
-    fn submit(&self, op: Op) -> Ticket {
+    fn submit(&self, file: &dyn RawFile, op: Op, _: impl Fn(Op) -> Ticket) -> Ticket {
         if let Op::Reserve { range, .. } = &op {
-            self.1.lock().unwrap().push(range.clone());
+            self.0.lock().unwrap().push(range.clone());
         }
-        self.0.submit(op)
+        file.submit(op)
     }
 }
 
@@ -607,7 +588,7 @@ fn preallocation_runs_once_and_never_overwrites_data() {
     // Outcome: the zeroed ranges, excluding those of the first append.
     model([vec![14..22], vec![14..26]].map(|ranges| format!("{ranges:?}")), || {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
-        let zeros = Arc::new(ZerosAhead(file, Mutex::default()));
+        let zeros = Arc::new(WrappedFile::new(file, ZerosAhead(Mutex::default())));
         let log = appender(Arc::clone(&zeros) as Arc<dyn RawFile>, 0).unwrap();
         for bytes in [b"abcdef", b"ghijkl", b"mnopqr"] {
             append(&*log, bytes);
@@ -616,7 +597,7 @@ fn preallocation_runs_once_and_never_overwrites_data() {
         assert_eq!(log.read_at(&mut bytes, 0).unwrap(), 18);
         assert_eq!(bytes[..18], *b"abcdefghijklmnopqr");
         assert_eq!((log.seal().unwrap(), log.file().len().unwrap()), (18, 18));
-        let ranges = zeros.1.lock().unwrap();
+        let ranges = zeros.wrapper().0.lock().unwrap();
         assert_eq!(ranges[0], 0..14);
         format!("{:?}", &ranges[1..2])
     });
@@ -627,7 +608,7 @@ fn preallocation_runs_once_and_never_overwrites_data() {
 fn a_read_during_truncate_and_append_sees_old_or_new_data() {
     model(["abcdefgh", "abc", "abcx"].map(String::from), || {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
-        let log = appender(Arc::new(ZerosAhead(file, Mutex::default())), 0).unwrap();
+        let log = appender(Arc::new(WrappedFile::new(file, ZerosAhead(Mutex::default()))), 0).unwrap();
         append(&*log, b"abcdefgh");
         let writer = {
             let log = Arc::clone(&log);
@@ -645,25 +626,18 @@ fn a_read_during_truncate_and_append_sees_old_or_new_data() {
 
 /// A file whose truncation zeroes bytes before removing them, as the kernel does within a page.
 #[derive(Debug)]
-struct ZeroedFirst(Arc<dyn RawFile>);
+struct ZeroedFirst;
 
-impl RawFile for ZeroedFirst {
-    forward_to!(0);
+impl Wrapper for ZeroedFirst {
+    const CHANGES_BYTES: bool = false;
+    const IS_REPEATABLE: bool = true;
 
-    fn align(&self) -> Align {
-        self.0.align()
-    }
-
-    fn caps(&self) -> FileCaps {
-        self.0.caps()
-    }
-
-    fn submit(&self, op: Op) -> Ticket {
+    fn submit(&self, file: &dyn RawFile, op: Op, _: impl Fn(Op) -> Ticket) -> Ticket {
         if let Op::SetLen { len } = op {
             let data = Bytes::from_static(&[0; 2]).into();
-            self.0.submit(Op::Write { at: len, data, through: Through::No }).wait().result.unwrap();
+            file.submit(Op::Write { at: len, data, through: Through::No }).wait().result.unwrap();
         }
-        self.0.submit(op)
+        file.submit(op)
     }
 }
 
@@ -672,7 +646,7 @@ impl RawFile for ZeroedFirst {
 fn a_read_during_a_truncation_returns_no_zeros() {
     model(["abcde", "abc"].map(String::from), || {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
-        let log = appender(Arc::new(ZeroedFirst(file)), 0).unwrap();
+        let log = appender(Arc::new(WrappedFile::new(file, ZeroedFirst)), 0).unwrap();
         append(&*log, b"abcde");
         let truncator = {
             let log = Arc::clone(&log);

@@ -12,9 +12,11 @@ use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_store::{Record, Store};
+use kseg_io_backends::Backend;
+use kseg_io_backends::custom::Wrapped;
+use kseg_store::{Record, Store, StoredRecord};
 
-use self::counting::{Counting, Counts};
+use self::counting::Counting;
 use self::scrambling::Scrambling;
 
 const KEY: u64 = 0x5eed;
@@ -23,20 +25,17 @@ const VALUE: &str = "2 coffees for table 7";
 fn main() -> Result<(), Box<dyn Error>> {
     let dir = std::env::args_os().nth(1).ok_or("usage: wrappers DIRECTORY")?;
 
-    let counts = Arc::default();
-    let records = append_and_read(Path::new(&dir), &counts)?;
+    let counting = Arc::new(Wrapped::new(kseg_io_backends::open("default")?, Counting::default()));
+    let records = append_and_read(Path::new(&dir), counting.clone())?;
 
-    println!("{} records; {counts:?}", records.len());
+    let Counting { bytes, syncs } = counting.wrapper();
+    println!("{} records, {bytes:?} bytes written, {syncs:?} syncs", records.len());
     Ok(())
 }
 
-/// Appends a record to a store on both wrappers, and returns all its records.
-fn append_and_read(
-    dir: &Path,
-    counts: &Arc<Counts>,
-) -> Result<Vec<kseg_store::StoredRecord>, Box<dyn Error>> {
-    let counting = Counting::new(kseg_io_backends::open("default")?, Arc::clone(counts));
-    let scrambling = Scrambling::new(Arc::new(counting), KEY);
+/// Appends a record to a store that scrambles its files on `backend`, and returns all its records.
+fn append_and_read(dir: &Path, backend: Arc<dyn Backend>) -> Result<Vec<StoredRecord>, Box<dyn Error>> {
+    let scrambling = Wrapped::new(backend, Scrambling { key: KEY });
     let store = Store::builder().custom_backend(Arc::new(scrambling)).open(dir)?;
 
     let orders = store.topic("orders")?.partition(0)?;
@@ -51,7 +50,7 @@ fn append_and_read(
 mod tests {
     use std::sync::atomic::Ordering;
 
-    use kseg_io_backends::{Backend, conformance};
+    use kseg_io_backends::conformance;
 
     use super::*;
 
@@ -65,28 +64,29 @@ mod tests {
 
     #[test]
     fn the_counting_wrapper_passes_both_suites() {
-        check(|inner| Arc::new(Counting::new(inner, Arc::default())));
+        check(|inner| Arc::new(Wrapped::new(inner, Counting::default())));
     }
 
     #[test]
     fn the_scrambling_wrapper_passes_both_suites() {
-        check(|inner| Arc::new(Scrambling::new(inner, KEY)));
+        check(|inner| Arc::new(Wrapped::new(inner, Scrambling { key: KEY })));
     }
 
     #[test]
     fn a_store_reopens_and_its_segment_has_no_plain_text() {
         let dir = tempfile::tempdir().unwrap();
-        let counts = Arc::default();
+        let counting =
+            Arc::new(Wrapped::new(kseg_io_backends::open("default").unwrap(), Counting::default()));
 
-        append_and_read(dir.path(), &counts).unwrap();
-        let records = append_and_read(dir.path(), &counts).unwrap();
+        append_and_read(dir.path(), counting.clone()).unwrap();
+        let records = append_and_read(dir.path(), counting.clone()).unwrap();
 
         let values = Vec::from_iter(records.iter().map(|record| record.value()));
         let segment = std::fs::read(dir.path().join("orders-0/00000000000000000000.log")).unwrap();
         assert_eq!(values, [Some(VALUE.as_bytes()); 2]);
         assert!(segment.len() > 2 * VALUE.len());
         assert!(!segment.windows(VALUE.len()).any(|bytes| bytes == VALUE.as_bytes()));
-        assert!(counts.bytes_submitted.load(Ordering::Relaxed) >= segment.len() as u64);
-        assert!(counts.syncs.load(Ordering::Relaxed) >= 2);
+        assert!(counting.wrapper().bytes.load(Ordering::Relaxed) >= segment.len() as u64);
+        assert!(counting.wrapper().syncs.load(Ordering::Relaxed) >= 2);
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_format::Codec;
-use kseg_io_backends::custom::Space;
+use kseg_io_backends::custom::{Space, Wrapped};
 use kseg_io_backends::{Backend, BackendSpec};
 
 use super::replay::Sample;
@@ -64,7 +64,7 @@ impl Prepared {
         let bytes = self.bytes(bench.scale());
         let Some(mut spec) = spec_of(&**backend) else {
             let space = if self.zeroed { Space::Zeroed(bytes) } else { Space::Blocks(bytes) };
-            return Ok(Arc::new(WithSpace { inner: Arc::clone(backend), space }));
+            return Ok(Arc::new(Wrapped::new(Arc::clone(backend), WithSpace(space))));
         };
 
         spec.options.zeroed_auto = false;

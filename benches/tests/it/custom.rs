@@ -6,7 +6,6 @@ use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::Duration;
 
 use kseg_io_backends::{Backend, Call, IoError, Moment, Namespace, OpenHow, RawFile, Watched, open};
 use serde_json::Value;
@@ -47,10 +46,6 @@ impl Backend for Custom {
             mirror.open(path, how)?;
         }
         self.inner.open(path, how)
-    }
-
-    fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
-        self.inner.drive(max_wait)
     }
 }
 

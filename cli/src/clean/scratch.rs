@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use kseg_io_backends::{Backend, IoError, Namespace, OpenHow, Overlay, RawFile, StdBackend};
 use tempfile::TempPath;
@@ -70,9 +69,5 @@ impl Backend for Scratch {
         let mut segments = self.segments.lock().unwrap_or_else(PoisonError::into_inner);
         segments.entry(path.with_extension("")).or_default().push(temporary);
         Ok(file)
-    }
-
-    fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
-        self.overlay.drive(max_wait)
     }
 }

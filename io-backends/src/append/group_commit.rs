@@ -291,7 +291,7 @@ fn outcome(on: &dyn SyncTarget, wanted: SyncRequest) -> Option<Result<u64, IoErr
 ///
 /// Call [`wait`](Self::wait) or await the handle to trigger a sync, which all concurrent waiters share.
 /// Dropping the handle does not undo the append. On success, the result is the file's durable mark, which is
-/// at least [`position`](Self::position).
+/// at least the requested position.
 ///
 /// An error means that the bytes are not known to be durable, for one of these reasons:
 /// - The sync failed and the file is fenced.
@@ -321,6 +321,7 @@ impl SyncHandle {
     }
 
     /// Returns the file position up to which this handle requires durability.
+    #[doc(hidden)]
     pub fn position(&self) -> u64 {
         self.wanted.upto
     }
@@ -335,6 +336,7 @@ impl SyncHandle {
     }
 
     /// Returns the result if it is already known. Does not block or start a sync.
+    #[doc(hidden)]
     pub fn check(&self) -> Option<Result<u64, IoError>> {
         outcome(&*self.on, self.wanted)
     }

@@ -68,12 +68,14 @@ impl Marks {
     }
 
     /// Returns whether an I/O error has permanently disabled writing through this appender.
+    #[doc(hidden)]
     pub fn fenced(&self) -> bool {
         // Pairs with the store in `fence`.
         self.fenced.load(Ordering::Acquire)
     }
 
     /// Returns the error that disabled writing, if any.
+    #[doc(hidden)]
     pub fn fenced_by(&self) -> Option<Arc<IoError>> {
         if self.fenced() { self.first.lock().clone() } else { None }
     }

@@ -13,16 +13,16 @@ use std::fs;
 use std::io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
 
 use crate::backend::relief::{Attempts, Relief, is_full};
-use crate::backend::{Backend, Entry, Kind, Namespace, OpenHow, RawFile, Stat};
+use crate::backend::{Backend, Namespace};
 use crate::error::IoError;
-use crate::op::Done;
 use crate::os::anchor::{Anchor, Scope};
 use crate::os::lock::Held;
 use crate::sync::DiskId;
-use crate::ticket::Ticket;
+use crate::wrapper::Wrapper;
+use crate::wrapper::backend::Wrapped;
+use crate::wrapper::request::{Call, Outcome, Request};
 
 /// The identity of a locked directory. Backends that it [wraps](Self::wrap) do not access another directory that takes
 /// the same path.
@@ -126,7 +126,7 @@ impl DirAnchor {
     /// Returns a backend that forwards to `backend` and applies this anchor to the paths in the directory.
     pub fn wrap(&self, backend: Arc<dyn Backend>) -> Arc<dyn Backend> {
         match self.anchor.clone() {
-            Some(anchor) => Arc::new(Anchored { inner: backend, dir: Arc::clone(&self.dir), anchor }),
+            Some(anchor) => Arc::new(Wrapped::new(backend, Anchored { dir: Arc::clone(&self.dir), anchor })),
             None => backend,
         }
     }
@@ -160,144 +160,52 @@ impl Drop for AnchoredLock {
 
 #[derive(Debug)]
 struct Anchored {
-    inner: Arc<dyn Backend>,
     dir: Arc<Path>,
     anchor: Arc<Anchor>,
 }
 
-impl Anchored {
-    fn call<T>(
-        &self,
-        op: &'static str,
-        path: &Path,
-        call: impl FnOnce(&dyn Namespace) -> Result<T, IoError>,
-    ) -> Result<T, IoError> {
-        let scope = if path.starts_with(&self.dir) { self.anchor.scope() } else { Ok(Scope::Plain) };
-        scope.map_err(|source| IoError::new(op, path, source))?.run(|| call(self.inner.names())).0
-    }
+impl Wrapper for Anchored {
+    const CHANGES_BYTES: bool = false;
+    const WRAPS_FILES: bool = false;
 
-    /// Works like [`call`](Self::call) for a call that has no effect if its directory is unreachable. A result that
-    /// `is_found` shows that the redirection works, which saves the system call that checks it.
-    fn attempt<T>(
+    fn around<T: Outcome>(
         &self,
-        op: &'static str,
-        path: &Path,
-        is_found: impl FnOnce(&T) -> bool,
-        call: impl Fn(&dyn Namespace) -> Result<T, IoError>,
+        request: &Request<'_>,
+        mut call: impl FnMut() -> Result<T, IoError>,
     ) -> Result<T, IoError> {
-        if let Some(scope) = self.anchor.redirect().filter(|_| path.starts_with(&self.dir)) {
-            let (result, scope) = scope.run(|| call(self.inner.names()));
-            // Only a failure to resolve the path is repeated, and never a failed write or sync.
-            let is_final =
-                |error: &IoError| !matches!(error.kind(), NotFound | NotADirectory | PermissionDenied);
-            if result.as_ref().map_or_else(is_final, is_found) || self.anchor.leads_here(&scope) {
+        let path = request.path();
+        let mut paths = [Some(&*path), request.new_path].into_iter().flatten();
+        let Some(inside) = paths.find(|path| path.starts_with(&self.dir)) else {
+            return Scope::Plain.run(call).0;
+        };
+
+        // A result that was found shows that the redirection works, which saves the system call that checks it.
+        if can_be_attempted(request)
+            && let Some(scope) = self.anchor.redirect()
+        {
+            let (result, scope) = scope.run(&mut call);
+            if result.as_ref().map_or_else(is_final, Outcome::is_found) || self.anchor.leads_here(&scope) {
                 return result;
             }
         }
-        self.call(op, path, call)
+
+        let scope =
+            self.anchor.scope().map_err(|source| IoError::new(request.call.name(), inside, source))?;
+        scope.run(call).0
     }
 }
 
-impl Backend for Anchored {
-    fn name(&self) -> &str {
-        self.inner.name()
-    }
-
-    fn names(&self) -> &dyn Namespace {
-        self
-    }
-
-    fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
-        self.attempt("open", path, |_| true, |_| self.inner.open(path, how))
-    }
-
-    fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
-        self.inner.drive(max_wait)
+/// Returns whether a call has no effect if its directory is unreachable, and shows that in its result.
+fn can_be_attempted(request: &Request<'_>) -> bool {
+    match request.call {
+        Call::Open | Call::Rename | Call::WriteFile | Call::Replace | Call::Claim => true,
+        Call::List | Call::Stat | Call::ReadFile | Call::Hint => true,
+        Call::SyncDir | Call::SyncFile => !request.is_started,
+        _ => false,
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
-impl Namespace for Anchored {
-    fn create_dir_all(&self, dir: &Path) -> Result<(), IoError> {
-        self.call("make directory", dir, |names| names.create_dir_all(dir))
-    }
-
-    fn list_names(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
-        self.attempt("list", dir, |_| true, |names| names.list_names(dir))
-    }
-
-    fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
-        self.attempt("list", dir, |_| true, |names| names.list(dir))
-    }
-
-    fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError> {
-        self.attempt("stat", path, Option::is_some, |names| names.stat(path))
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
-        let inside = if from.starts_with(&self.dir) { from } else { to };
-        self.attempt("rename", inside, |()| true, |names| names.rename(from, to))
-    }
-
-    fn remove(&self, path: &Path) -> Result<bool, IoError> {
-        self.call("remove", path, |names| names.remove(path))
-    }
-
-    fn remove_dir_all(&self, dir: &Path) -> Result<(), IoError> {
-        self.call("remove directory", dir, |names| names.remove_dir_all(dir))
-    }
-
-    fn sync_dir(&self, dir: &Path) -> Result<(), IoError> {
-        self.attempt("sync directory", dir, |()| true, |names| names.sync_dir(dir))
-    }
-
-    fn sync_file(&self, path: &Path) -> Result<(), IoError> {
-        self.attempt("fsync", path, |()| true, |names| names.sync_file(path))
-    }
-
-    fn start_sync(&self, path: &Path, kind: Kind) -> Ticket {
-        let op = if kind == Kind::Dir { "sync directory" } else { "fsync" };
-        let started = self.call(op, path, |names| Ok(names.start_sync(path, kind)));
-        started.unwrap_or_else(|error| Ticket::ready(Done::new(Err(error))))
-    }
-
-    fn read(&self, path: &Path, limit: u64) -> Result<Option<Vec<u8>>, IoError> {
-        self.attempt("read", path, Option::is_some, |names| names.read(path, limit))
-    }
-
-    fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
-        self.attempt("write", path, |()| true, |names| names.write(path, contents, sync))
-    }
-
-    fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
-        self.attempt("replace", path, |()| true, |names| names.replace(path, contents))
-    }
-
-    fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError> {
-        self.call("lock", path, |names| names.lock(path))
-    }
-
-    fn is_locked(&self, path: &Path) -> bool {
-        self.call("lock", path, |names| Ok(names.is_locked(path))).unwrap_or(false)
-    }
-
-    fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
-        self.call("lock", dir, |names| names.lock_subdir(dir, parent_lock))
-    }
-
-    fn copies_on_change(&self, path: &Path) -> bool {
-        self.call("stat", path, |names| Ok(names.copies_on_change(path))).unwrap_or(false)
-    }
-
-    fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
-        self.attempt("claim", dir, |_| true, |names| names.claim(dir))
-    }
-
-    fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError> {
-        self.call("set time", path, |names| names.set_modified(path, to))
-    }
-
-    fn available_space(&self, path: &Path) -> Option<u64> {
-        self.attempt("stat", path, Option::is_some, |names| Ok(names.available_space(path))).ok()?
-    }
+/// Returns whether a call must not be repeated. Only a failure to resolve the path is, and never a failed write or sync.
+fn is_final(error: &IoError) -> bool {
+    !matches!(error.kind(), NotFound | NotADirectory | PermissionDenied)
 }

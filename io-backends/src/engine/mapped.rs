@@ -181,9 +181,10 @@ impl RawFile for MappedFile {
         self.file.map(len, access)
     }
 
-    #[allow(deprecated, reason = "forwards the call")]
-    fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
-        self.file.map_bytes(range)
+    #[allow(unsafe_code, reason = "forwards the call")]
+    unsafe fn map_view(&self, range: Range<u64>) -> Result<Bytes, IoError> {
+        // SAFETY: the caller meets the same contract for the same file.
+        unsafe { self.file.map_view(range) }
     }
 
     fn as_fd(&self) -> Option<BorrowedFd<'_>> {

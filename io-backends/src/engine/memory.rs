@@ -9,13 +9,11 @@ mod contents;
 mod lock;
 mod tree;
 
-use std::fmt;
 use std::io;
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use rustix::io::Errno;
@@ -41,12 +39,7 @@ impl MemoryBackend {
     /// Creates an empty file system. Modification times come from the system clock, or from a counter under
     /// loom.
     pub fn new() -> Self {
-        Self::with_clock(now)
-    }
-
-    /// Creates an empty file system that takes modification times from `clock`.
-    pub fn with_clock(clock: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
-        Self { tree: Tree::new(Clock(Arc::new(clock))) }
+        Self { tree: Tree::new() }
     }
 }
 
@@ -76,24 +69,8 @@ impl Backend for MemoryBackend {
         }
     }
 
-    fn drive(&self, _max_wait: Duration) -> Result<usize, IoError> {
-        Ok(0)
-    }
-}
-
-/// The source of modification times.
-#[derive(Clone)]
-struct Clock(Arc<dyn Fn() -> SystemTime + Send + Sync>);
-
-impl Clock {
-    fn now(&self) -> SystemTime {
-        (self.0)()
-    }
-}
-
-impl fmt::Debug for Clock {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Clock")
+    fn check_dir(&self, _dir: &Path) -> Result<(), IoError> {
+        Ok(())
     }
 }
 
@@ -102,13 +79,12 @@ impl fmt::Debug for Clock {
 struct Inode {
     contents: RwLock<Contents>,
     lock: Lock,
-    clock: Clock,
 }
 
 impl Inode {
-    fn new(clock: Clock) -> Self {
-        let contents = Contents::new(clock.now());
-        Self { contents: RwLock::new(contents), lock: Lock::default(), clock }
+    fn new() -> Self {
+        let contents = Contents::new(now());
+        Self { contents: RwLock::new(contents), lock: Lock::default() }
     }
 }
 
@@ -124,7 +100,7 @@ impl MemoryFile {
         if !self.writable {
             return Err(Errno::BADF.into());
         }
-        let now = self.file.clock.now();
+        let now = now();
         let mut contents = self.file.contents.write();
         let result = change(&mut contents)?;
         contents.modified = now;
@@ -208,7 +184,8 @@ impl RawFile for MemoryFile {
         map().map_err(|source| self.error("map", source).with_range(0, len as u64))
     }
 
-    fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
+    #[allow(unsafe_code, reason = "copies under one lock, which needs no contract")]
+    unsafe fn map_view(&self, range: Range<u64>) -> Result<Bytes, IoError> {
         let copy = || {
             if range.start > range.end {
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, "the range ends before it begins"));

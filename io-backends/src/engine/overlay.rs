@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use rustix::io::Errno;
@@ -39,8 +39,8 @@ const PART: usize = 64 << 10;
 /// 256 MiB excluding holes.
 ///
 /// Other programs may change the underlying files. Each file keeps the length it had when first opened, so
-/// later appends are invisible. An external truncation, rename or removal can cause an error. Call
-/// [`forget`](Self::forget) or create a new overlay to see the current state.
+/// later appends are invisible. An external truncation, rename or removal can cause an error. Create
+/// a new overlay to see the current state.
 ///
 /// ```
 /// use std::path::Path;
@@ -113,6 +113,7 @@ impl Overlay {
     ///
     /// # Errors
     /// Kind [`NotADirectory`](io::ErrorKind::NotADirectory) for a file.
+    #[doc(hidden)]
     pub fn forget(&self, dir: &Path) -> Result<(), IoError> {
         let (inner, dir) = (&self.names.0, plain(dir));
         let mut tree = inner.tree.lock();
@@ -158,8 +159,8 @@ impl Backend for Overlay {
         inner.above.open(&path, how)
     }
 
-    fn drive(&self, _max_wait: Duration) -> Result<usize, IoError> {
-        Ok(0)
+    fn check_dir(&self, _dir: &Path) -> Result<(), IoError> {
+        Ok(())
     }
 }
 
@@ -703,25 +704,6 @@ impl RawFile for OverlayFile {
             }
             None => Err(self.error("map", io::ErrorKind::PermissionDenied.into())),
         }
-    }
-
-    #[allow(deprecated, reason = "forwards the call")]
-    fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
-        if let Some(copy) = self.copied() {
-            return copy.map_bytes(range);
-        }
-        let len = self.len()?;
-        if range.start > range.end || range.end > len {
-            let why = format!("range {}..{} is invalid for a file of {len} bytes", range.start, range.end);
-            return Err(self.error("map", io::Error::new(io::ErrorKind::InvalidInput, why)));
-        }
-        // Copy, because other programs can change the lower file.
-        let size = usize::try_from(range.end - range.start)
-            .map_err(|_| self.error("map", io::ErrorKind::OutOfMemory.into()))?;
-        let mut bytes = vec![0; size];
-        let got = self.read_at(&mut bytes, range.start)?;
-        bytes.truncate(got);
-        Ok(bytes.into())
     }
 
     fn as_fd(&self) -> Option<BorrowedFd<'_>> {

@@ -5,15 +5,11 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use crate::backend::{OpenHow, RawFile, write_all};
+use crate::backend::{OpenHow, RawFile, probe, write_all};
 use crate::engine::std_file::{FileModes, StdFile};
 use crate::error::{IoError, Verdict};
 use crate::os::aligned_buf::shared_buffer;
 use crate::os::probe::Unavailable;
-use crate::sync::{Ordering, real};
-
-/// A counter that makes probe file names unique within the process.
-static NEXT_PROBE_ID: real::AtomicU64 = real::AtomicU64::new(0);
 
 /// Checks that `dir`, or its nearest existing ancestor, supports the cache mode. A full disk passes, because
 /// each file is checked again when it is opened.
@@ -28,21 +24,12 @@ pub(crate) fn check(dir: &Path, modes: &FileModes) -> Result<(), IoError> {
 
     let there = dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     let modes = FileModes { direct, dont_cache, mapped, ..FileModes::default() };
-    let probed = loop {
-        // Use a unique name, because probes can run concurrently.
-        let number = NEXT_PROBE_ID.fetch_add(1, Ordering::Relaxed);
-        let path = there.join(format!(".kseg-probe-{}-{number}", std::process::id()));
-        match StdFile::open(&path, OpenHow::CreateNew, modes) {
-            // The file belongs to a process with the same ID: a dead one, or one in another namespace.
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            Err(error) => break Err(error),
-            Ok(file) => {
-                // At worst, an empty and clearly named file is left over.
-                let _ = std::fs::remove_file(&path);
-                break try_out(&file);
-            }
-        }
-    };
+    let created = probe::create_file(there, |path| StdFile::open(path, OpenHow::CreateNew, modes));
+    let probed = created.and_then(|(path, file)| {
+        // At worst, an empty and clearly named file is left over.
+        let _ = std::fs::remove_file(&path);
+        try_out(&file)
+    });
     match probed {
         Err(error) if error.verdict() == Verdict::NoSpace => Ok(()),
         probed => probed,

@@ -68,35 +68,13 @@ impl<T> SlotTable<T> {
         self.inner.lock().complete(key)
     }
 
-    /// Removes an operation like [`complete`](Self::complete), but keeps its slot reserved, so that a
-    /// multi-step operation never waits for a free slot.
-    ///
-    /// Follow it with [`again`](Self::again) to reuse the slot or [`release`](Self::release) to free it.
-    pub fn land(&self, key: u64) -> Option<T> {
-        self.inner.lock().land(key)
-    }
-
-    /// Puts an operation into the slot that [`land`](Self::land) reserved for `key`, and returns its new key.
-    pub fn again(&self, key: u64, operation: T) -> u64 {
-        let mut inner = self.inner.lock();
-        let place = (key & PLACE_MASK) as usize;
-        let slot = &mut inner.slots[place];
-        debug_assert!(slot.operation.is_none());
-        slot.operation = Some(operation);
-        slot.key(place)
-    }
-
-    /// Frees the slot that [`land`](Self::land) reserved for `key`.
-    pub fn release(&self, key: u64) {
-        self.inner.lock().release(key);
-    }
-
     /// Returns the number of operations in flight.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.inner.lock().flying
     }
 
     /// Returns whether no operation is in flight.
+    #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -113,12 +91,6 @@ impl<T> SlotTable<T> {
 
 impl<T> Inner<T> {
     fn complete(&mut self, key: u64) -> Option<T> {
-        let operation = self.land(key)?;
-        self.release(key);
-        Some(operation)
-    }
-
-    fn land(&mut self, key: u64) -> Option<T> {
         let place = (key & PLACE_MASK) as usize;
         let slot = self.slots.get_mut(place)?;
         if slot.key(place) != key {
@@ -126,12 +98,10 @@ impl<T> Inner<T> {
         }
         let operation = slot.operation.take()?;
         slot.generation = (slot.generation + 1) & (u64::MAX >> PLACE_BITS);
-        Some(operation)
-    }
 
-    fn release(&mut self, key: u64) {
-        self.free.push((key & PLACE_MASK) as usize);
+        self.free.push(place);
         self.flying -= 1;
+        Some(operation)
     }
 }
 
@@ -162,20 +132,6 @@ mod tests {
         assert_eq!(table.complete(u64::MAX), None);
         assert_eq!((table.len(), table.complete(second)), (1, Some(2)));
         assert!(table.is_empty());
-    }
-
-    #[test]
-    fn a_resubmitted_operation_keeps_its_slot_in_a_full_table() {
-        let table = SlotTable::new(1);
-        let first = table.insert(1).unwrap();
-        assert_eq!(table.land(first), Some(1));
-        assert_eq!((table.land(first), table.insert(2)), (None, Err(2)), "the slot stays reserved");
-        let second = table.again(first, 3);
-        assert_ne!(first, second);
-        assert_eq!((table.complete(first), table.land(second)), (None, Some(3)));
-        table.release(second);
-        assert!(table.is_empty());
-        table.insert(4).unwrap();
     }
 
     #[test]

@@ -10,7 +10,6 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use rustix::io::Errno;
@@ -114,10 +113,6 @@ impl Backend for StdBackend {
 
     fn check_dir(&self, dir: &Path) -> Result<(), IoError> {
         probe_dir::refuse_unsupported(dir, &self.modes)
-    }
-
-    fn drive(&self, _max_wait: Duration) -> Result<usize, IoError> {
-        Ok(0)
     }
 }
 
@@ -658,9 +653,10 @@ impl RawFile for StdFile {
             .map_err(|source| self.error("map", source).with_range(0, len as u64))
     }
 
-    fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
+    #[allow(unsafe_code, reason = "the view relies on the caller's contract")]
+    unsafe fn map_view(&self, range: Range<u64>) -> Result<Bytes, IoError> {
         self.prepare_change().map_err(|source| self.error("map", source))?;
-        self.inode.map_bytes(&self.file, &self.mapping_cache, range.clone()).map_err(|source| {
+        self.inode.view(&self.file, &self.mapping_cache, range.clone()).map_err(|source| {
             self.error("map", source).with_range(range.start, range.end.saturating_sub(range.start))
         })
     }

@@ -181,7 +181,12 @@ impl Namespace for StdNames {
         named("lock", path, |path| lock_file(path, LockMode::Exclusive))
     }
 
-    // Elsewhere, closing a descriptor of the file would release this process's lock.
+    // Closing a descriptor of the file would release this process's lock.
+    #[cfg(portable)]
+    fn is_locked(&self, _path: &Path) -> bool {
+        false
+    }
+
     #[cfg(not(portable))]
     fn is_locked(&self, path: &Path) -> bool {
         crate::os::lock::is_locked(&resolve(path)).unwrap_or(false)
@@ -363,8 +368,8 @@ mod tests {
 
     use super::*;
     use crate::backend::Backend;
-    use crate::testing::hook::Call;
     use crate::testing::watched::{Moment, Watched};
+    use crate::wrapper::request::Call;
 
     #[test]
     fn zero_available_blocks_do_not_always_mean_a_full_disk() {

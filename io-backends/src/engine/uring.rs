@@ -16,7 +16,6 @@ use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -108,10 +107,6 @@ impl Backend for UringBackend {
 
     fn check_dir(&self, dir: &Path) -> Result<(), IoError> {
         probe_dir::refuse_unsupported(dir, &self.modes)
-    }
-
-    fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
-        Ok(self.rings.drive(max_wait))
     }
 }
 
@@ -226,9 +221,10 @@ impl RawFile for UringFile {
         self.file.map(len, access)
     }
 
-    #[allow(deprecated, reason = "forwards the call")]
-    fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
-        self.file.map_bytes(range)
+    #[allow(unsafe_code, reason = "forwards the call")]
+    unsafe fn map_view(&self, range: Range<u64>) -> Result<Bytes, IoError> {
+        // SAFETY: the caller meets the same contract for the same file.
+        unsafe { self.file.map_view(range) }
     }
 
     fn as_fd(&self) -> Option<BorrowedFd<'_>> {

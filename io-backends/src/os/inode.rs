@@ -55,7 +55,7 @@ pub(crate) struct WriteGuard<I: Deref<Target = Inode>>(I);
 
 impl<I: Deref<Target = Inode>> Drop for WriteGuard<I> {
     fn drop(&mut self) {
-        // Pairs with the load in `map_bytes`, making the completed write visible.
+        // Pairs with the load in `view`, making the completed write visible.
         self.0.writers.fetch_sub(1, Ordering::Release);
     }
 }
@@ -80,7 +80,7 @@ impl Inode {
 
     /// Registers a write that starts at `at`, until the guard is dropped. Takes no lock.
     pub(crate) fn writing<I: Deref<Target = Inode>>(this: I, at: u64) -> io::Result<WriteGuard<I>> {
-        // This function and `map_bytes` both store before they load, with SeqCst, so at least one sees the
+        // This function and `view` both store before they load, with SeqCst, so at least one sees the
         // other.
         this.writers.fetch_add(1, Ordering::SeqCst);
         let writing = WriteGuard(this);
@@ -155,7 +155,7 @@ impl Inode {
     /// Returns a view of `range`. `file` must refer to this inode, and `kept` must be that handle's cache.
     ///
     /// Waits up to [`WAIT_MAX`] for in-flight writes.
-    pub(crate) fn map_bytes(
+    pub(crate) fn view(
         self: &Arc<Self>,
         file: &File,
         kept: &MappingCache,

@@ -18,15 +18,14 @@
 //! directly. Locks are advisory and do not prevent it. For a view, the caller of `map_view` must rule it out.
 //! For a region, a write only changes the words loaded, and a truncation raises SIGBUS.
 //!
-//! A view's mapping is reused while the handle is open, for the 64 most recent files of the process. Backends that can map files
-//! override the deprecated `map_bytes`, whose default copies.
+//! A view's mapping is reused while the handle is open, for the 64 most recent files of the process.
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe};
 use std::path::Path;
 use std::sync::{Arc, LazyLock, Weak};
 
@@ -66,7 +65,12 @@ pub struct MappedRegion {
     words: Words,
     len: usize,
     access: MapAccess,
+    /// The wrappers that see a flush, innermost first. A panic in one leaves the region unchanged.
+    wrappers: AssertUnwindSafe<Vec<Box<AroundFlush>>>,
 }
+
+type Flush<'a> = &'a dyn Fn() -> Result<(), IoError>;
+type AroundFlush = dyn Fn(Flush<'_>) -> Result<(), IoError> + Send + Sync;
 
 enum Words {
     File(Arc<Mapping>),
@@ -92,8 +96,22 @@ pub trait MappedWords: Send + Sync + UnwindSafe + RefUnwindSafe + 'static {
 }
 
 impl MappedRegion {
+    fn new(words: Words, len: usize, access: MapAccess) -> Self {
+        Self { words, len, access, wrappers: AssertUnwindSafe(Vec::new()) }
+    }
+
+    /// Makes each flush pass through `wrapper`.
+    pub(crate) fn around_flush(
+        mut self,
+        wrapper: impl Fn(Flush<'_>) -> Result<(), IoError> + Send + Sync + 'static,
+    ) -> Self {
+        self.wrappers.push(Box::new(wrapper));
+        self
+    }
+
     /// Creates a writable region of `len` zero bytes on the heap, with no backing file. Useful in tests.
-    pub fn heap(len: usize) -> Self {
+    #[cfg(test)]
+    fn heap(len: usize) -> Self {
         let blocks = (0..len.div_ceil(Block::LEN)).map(|_| Arc::new(Block::zeroed())).collect();
         Self::blocks(blocks, len, MapAccess::Write)
     }
@@ -101,19 +119,19 @@ impl MappedRegion {
     /// Creates a region of `len` bytes that accesses `words`. A custom engine returns it from
     /// [`RawFile::map`](crate::RawFile::map).
     pub fn custom(words: impl MappedWords, len: usize, access: MapAccess) -> Self {
-        Self { words: Words::Custom(Box::new(words)), len, access }
+        Self::new(Words::Custom(Box::new(words)), len, access)
     }
 
     /// Creates a region that shares the blocks of an in-memory file.
     pub(crate) fn blocks(blocks: Box<[Arc<Block>]>, len: usize, access: MapAccess) -> Self {
         debug_assert!(blocks.len() * Block::LEN >= len);
-        Self { words: Words::Heap(blocks), len, access }
+        Self::new(Words::Heap(blocks), len, access)
     }
 
     /// Creates a region backed by a file mapping.
     pub(crate) fn file(mapping: Arc<Mapping>, len: usize, access: MapAccess) -> Self {
         debug_assert!(mapping.raw.len() >= len);
-        Self { words: Words::File(mapping), len, access }
+        Self::new(Words::File(mapping), len, access)
     }
 
     /// Returns the length of the region in bytes. Resizing the file does not change it.
@@ -163,6 +181,14 @@ impl MappedRegion {
     /// # Errors
     /// Fails if the sync fails. The stored data may then be lost, even though loads still return it.
     pub fn flush(&self) -> Result<(), IoError> {
+        self.flush_through(&self.wrappers)
+    }
+
+    fn flush_through(&self, wrappers: &[Box<AroundFlush>]) -> Result<(), IoError> {
+        if let Some((outermost, others)) = wrappers.split_last() {
+            return outermost(&|| self.flush_through(others));
+        }
+
         match &self.words {
             Words::Heap(_) => Ok(()),
             Words::File(mapping) => mapping.flush(),
@@ -174,6 +200,7 @@ impl MappedRegion {
     /// those bytes in the background.
     ///
     /// This is a hint: the system can evict a page at any time. It is `false` on platforms that cannot tell.
+    #[doc(hidden)]
     pub fn prefetch(&self, len: usize) -> bool {
         let Words::File(mapping) = &self.words else { return matches!(self.words, Words::Heap(_)) };
         let len = len.min(self.len);

@@ -16,7 +16,6 @@
 //! | Provided methods | The defaults of `lock_subdir`, `is_locked` and the started operations pass, although they do less. |
 //! | Free space | A wrapper may report less than its backend, so a wrong unit passes. |
 //! | Races | Concurrent cases see only the interleavings that happen to occur, in one process. |
-#![allow(deprecated, reason = "tests `map_bytes`, which backends implement")]
 
 mod appending;
 mod durability;
@@ -26,6 +25,7 @@ mod groups;
 mod maps;
 mod names;
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -135,6 +135,12 @@ fn read(file: &Arc<dyn RawFile>, at: u64, len: usize) -> Vec<u8> {
     );
     bytes.truncate(count);
     bytes
+}
+
+#[allow(unsafe_code, reason = "tests the views")]
+fn view(file: &Arc<dyn RawFile>, range: Range<u64>) -> Result<Bytes, IoError> {
+    // SAFETY: each case has a directory of its own, and changes its files only through the backend.
+    unsafe { file.map_view(range) }
 }
 
 /// Returns test data derived from its file position, so that misplaced bytes are detected.

@@ -1,5 +1,7 @@
 //! A backend wrapper for fault injection.
 
+mod plan;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,12 +9,21 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
+use self::plan::{Plan, write_first};
 use crate::backend::{Backend, Namespace, OpenHow, RawFile};
+use crate::engine::std_namespace::dir_and_temp_path;
 use crate::error::IoError;
-use crate::sync::DiskMutex as Mutex;
-use crate::testing::hook::{Call, Hook, Hooked, Plan, backend_by_field, role};
+use crate::op::{Done, Op};
+use crate::sync::{DiskMutex as Mutex, sleep};
+use crate::testing::double::{backend_by_inner, is_visible, role};
+use crate::ticket::Ticket;
+use crate::wrapper::Wrapper;
+use crate::wrapper::backend::Wrapped;
+use crate::wrapper::request::{Call, Outcome, Request};
 
 /// A backend wrapper that injects [`Fault`]s into selected calls and can simulate a full disk.
+///
+/// It does not disrupt `Call::FlushMap`, `Claim`, `CheckDir` or `Hint`.
 ///
 /// ```
 /// use std::path::{Path, PathBuf};
@@ -33,7 +44,7 @@ use crate::testing::hook::{Call, Hook, Hooked, Plan, backend_by_field, role};
 /// ```
 #[derive(Debug)]
 pub struct Faulty {
-    inner: Hooked<Faults>,
+    inner: Wrapped<Faults>,
 }
 
 /// A rule that specifies which calls [`Faulty`] disrupts, and how. By default, the next matching call fails
@@ -85,33 +96,34 @@ struct State {
 impl Faulty {
     /// Wraps `inner`, initially with no faults and no space limit.
     pub fn new(inner: Arc<dyn Backend>) -> Self {
-        Self { inner: Hooked::new(inner, Faults::default()) }
+        Self { inner: Wrapped::new(inner, Faults::default()) }
     }
 
     /// Wraps `inner`, and calls `rule` before each call with its kind, its path and the number of bytes to transfer.
     ///
     /// A fault that `rule` returns applies only to that call, and comes before the injected ones. `rule` may block.
+    #[doc(hidden)]
     pub fn with_rule(
         inner: Arc<dyn Backend>,
         rule: impl Fn(Call, &Path, u64) -> Option<Fault> + Send + Sync + 'static,
     ) -> Self {
-        Self { inner: Hooked::new(inner, Faults(Mutex::default(), Some(Box::new(rule)))) }
+        Self { inner: Wrapped::new(inner, Faults(Mutex::default(), Some(Box::new(rule)))) }
     }
 
     /// Adds a fault. If several faults would trigger on a call, the one added first applies, and later ones
     /// do not count that call.
     pub fn inject(&self, fault: Fault) {
-        self.inner.hook().0.lock().faults.push(fault);
+        self.inner.wrapper().0.lock().faults.push(fault);
     }
 
     /// Removes all injected faults. The space limit is unchanged.
     pub fn clear(&self) {
-        self.inner.hook().0.lock().faults.clear();
+        self.inner.wrapper().0.lock().faults.clear();
     }
 
     /// Returns the number of calls affected so far by a fault or by the space limit.
     pub fn fired(&self) -> u64 {
-        self.inner.hook().0.lock().fired
+        self.inner.wrapper().0.lock().fired
     }
 
     /// Limits how many more bytes can be written. `None`, the default, means no limit.
@@ -119,22 +131,24 @@ impl Faulty {
     /// A write that exceeds the remaining space is short. Once no space remains, writes fail with
     /// [`Fault::ENOSPC`]. Deleting or truncating files does not restore space.
     pub fn set_space(&self, bytes: Option<u64>) {
-        self.inner.hook().0.lock().space = bytes;
+        self.inner.wrapper().0.lock().space = bytes;
     }
 
     /// Sets the result of [`available_space`](crate::Namespace::available_space), without limiting any write. `None`, the
     /// default, reports that of the wrapped backend.
+    #[doc(hidden)]
     pub fn report_space(&self, bytes: Option<u64>) {
-        self.inner.hook().0.lock().reported_space = bytes;
+        self.inner.wrapper().0.lock().reported_space = bytes;
     }
 
     /// Makes [`copies_on_change`](crate::Namespace::copies_on_change) return `true`, as on overlayfs.
+    #[doc(hidden)]
     pub fn report_copies_on_change(&self) {
-        self.inner.hook().0.lock().reports_copies = true;
+        self.inner.wrapper().0.lock().reports_copies = true;
     }
 }
 
-backend_by_field!(Faulty, inner);
+backend_by_inner!(Faulty);
 
 impl Fault {
     /// The error number for a device I/O error.
@@ -158,6 +172,7 @@ impl Fault {
     }
 
     /// Creates a fault that matches calls of any kind.
+    #[doc(hidden)]
     pub fn on_any() -> Self {
         let effect = Effect::Error { first: 0, number: Self::EIO };
         Self { call: None, role: None, under: None, skip: 0, left: 1, effect }
@@ -231,16 +246,111 @@ impl Fault {
     }
 }
 
-impl Hook for Faults {
-    fn copies_on_change(&self) -> bool {
-        self.0.lock().reports_copies
+impl Wrapper for Faults {
+    const CHANGES_BYTES: bool = false;
+    const IS_REPEATABLE: bool = true;
+
+    fn around<T: Outcome>(
+        &self,
+        request: &Request<'_>,
+        mut run: impl FnMut() -> Result<T, IoError>,
+    ) -> Result<T, IoError> {
+        let call = request.call;
+        // The methods below can transfer a part of the bytes.
+        let has_own_method = matches!(call, Call::Read | Call::WriteFile | Call::Replace);
+        if has_own_method || call == Call::FlushMap || !is_visible(call) {
+            return run();
+        }
+
+        self.transfer(call, &request.path(), 0, |_| run())
     }
 
-    fn available_space(&self) -> Option<u64> {
-        self.0.lock().reported_space
+    fn submit(&self, file: &dyn RawFile, op: Op, forward: impl Fn(Op) -> Ticket) -> Ticket {
+        let (call, path) = (Call::of(&op), file.path());
+        let size = if let Op::Write { data, .. } = &op { data.len() } else { 0 };
+
+        let result = match self.plan(call, &path, size) {
+            Plan::Go => return forward(op),
+            Plan::Late(delay) => {
+                sleep(delay);
+                return forward(op);
+            }
+            Plan::Short(first) if first >= size => return forward(op),
+            Plan::Short(first) => write_first(file, &op, first),
+            Plan::Lose => match &op {
+                Op::SetLen { len } => Ok(*len),
+                Op::Reserve { .. } => file.len(),
+                _ => Ok(size),
+            },
+            Plan::Fail { first, error } => {
+                if call == Call::Flush {
+                    file.sync_failed();
+                }
+                write_first(file, &op, first.min(size)).and(Err(plan::failed(call, &path, error)))
+            }
+        };
+
+        Ticket::ready(match op {
+            Op::Write { data, .. } => Done::written(result, data),
+            _ => Done::new(result),
+        })
     }
 
-    fn before(&self, call: Call, path: &Path, size: u64) -> Plan {
+    fn read_at(&self, file: &dyn RawFile, into: &mut [u8], at: u64) -> Result<usize, IoError> {
+        let size = into.len() as u64;
+        self.transfer(Call::Read, &file.path(), size, |count| file.read_at(&mut into[..count as usize], at))
+    }
+
+    fn write(&self, names: &dyn Namespace, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
+        let size = contents.len() as u64;
+        self.transfer(Call::WriteFile, path, size, |count| {
+            if count == size {
+                return names.write(path, contents, sync);
+            }
+            // An interrupted overwrite leaves the old bytes after the new ones.
+            let old = names.read(path, u64::MAX)?.unwrap_or_default();
+            let rest = old.get(count as usize..old.len().min(contents.len())).unwrap_or_default();
+            names.write(path, &[&contents[..count as usize], rest].concat(), sync)
+        })
+    }
+
+    fn replace(&self, names: &dyn Namespace, path: &Path, contents: &[u8]) -> Result<(), IoError> {
+        let size = contents.len() as u64;
+        self.transfer(Call::Replace, path, size, |count| {
+            if count == size {
+                return names.replace(path, contents);
+            }
+            // An interrupted replace leaves the old file and a partial temporary file.
+            let (_, temporary) = dir_and_temp_path(path)?;
+            names.write(&temporary, &contents[..count as usize], false)
+        })
+    }
+
+    fn available_space(&self, names: &dyn Namespace, path: &Path) -> Option<u64> {
+        let reported = self.0.lock().reported_space;
+        reported.or_else(|| names.available_space(path))
+    }
+
+    fn copies_on_change(&self, names: &dyn Namespace, path: &Path) -> bool {
+        let is_reported = self.0.lock().reports_copies;
+        is_reported || names.copies_on_change(path)
+    }
+}
+
+impl Faults {
+    /// Runs a call that transfers up to `size` bytes. `run` receives the number that it may transfer.
+    fn transfer<T: Outcome>(
+        &self,
+        call: Call,
+        path: &Path,
+        size: u64,
+        run: impl FnOnce(u64) -> Result<T, IoError>,
+    ) -> Result<T, IoError> {
+        self.plan(call, path, size).execute(call, path, size, run)
+    }
+
+    /// Chooses the action for a call that will transfer `size` bytes, or 0 if it transfers no data.
+    fn plan(&self, call: Call, path: &Path, size: u64) -> Plan {
         let mut chosen = self.1.as_ref().and_then(|rule| rule(call, path, size));
 
         let mut state = self.0.lock();
@@ -269,8 +379,6 @@ impl Hook for Faults {
             _ => Plan::Go,
         }
     }
-
-    fn after(&self, _call: Call, _path: &Path, _bytes: Option<u64>) {}
 }
 
 impl Fault {

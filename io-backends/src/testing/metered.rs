@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::backend::{Backend, Namespace, OpenHow, RawFile};
 use crate::error::IoError;
 use crate::sync::DiskMutex as Mutex;
-use crate::testing::hook::{Call, Hook, Hooked, Plan, backend_by_field, role};
+use crate::testing::double::{backend_by_inner, is_visible, role};
+use crate::wrapper::Wrapper;
+use crate::wrapper::backend::Wrapped;
+use crate::wrapper::request::{Call, Request};
 
 /// A backend wrapper that counts calls by kind and by file extension, which this API calls the file's *role*.
 ///
 /// With the `std` engine, each submitted operation is one system call. The exceptions are space reservations
-/// and short reads, which may need several.
+/// and short reads, which may need several. `Call::Claim`, `CheckDir` and `Hint` are not counted.
 ///
 /// ```
 /// use std::path::Path;
@@ -32,7 +34,7 @@ use crate::testing::hook::{Call, Hook, Hooked, Plan, backend_by_field, role};
 /// ```
 #[derive(Debug)]
 pub struct Metered {
-    inner: Hooked<Meter>,
+    inner: Wrapped<Meter>,
 }
 
 /// The counters that [`Metered`] keeps for one kind of call and one file extension.
@@ -53,7 +55,7 @@ struct Meter(Mutex<BTreeMap<(Call, String), Tally>>);
 impl Metered {
     /// Wraps `inner`, with all counters at zero.
     pub fn new(inner: Arc<dyn Backend>) -> Self {
-        Self { inner: Hooked::new(inner, Meter::default()) }
+        Self { inner: Wrapped::new(inner, Meter::default()) }
     }
 
     /// Returns the counters for `call` on files with the extension `role`, such as `"log"`.
@@ -67,28 +69,33 @@ impl Metered {
     }
 
     /// Returns all counters, keyed by kind of call and file extension.
+    #[doc(hidden)]
     pub fn tallies(&self) -> BTreeMap<(Call, String), Tally> {
-        self.inner.hook().0.lock().clone()
+        self.inner.wrapper().0.lock().clone()
     }
 
     /// Resets all counters to zero.
     pub fn reset(&self) {
-        self.inner.hook().0.lock().clear();
+        self.inner.wrapper().0.lock().clear();
     }
 }
 
-backend_by_field!(Metered, inner);
+backend_by_inner!(Metered);
 
-impl Hook for Meter {
-    fn before(&self, _call: Call, _path: &Path, _size: u64) -> Plan {
-        Plan::Go
-    }
+impl Wrapper for Meter {
+    const CHANGES_BYTES: bool = false;
+    const IS_REPEATABLE: bool = true;
 
-    fn after(&self, call: Call, path: &Path, bytes: Option<u64>) {
+    fn after(&self, request: &Request<'_>, result: Result<u64, &IoError>) {
+        if !is_visible(request.call) {
+            return;
+        }
+        let role = role(&request.path()).to_owned();
+
         let mut tallies = self.0.lock();
-        let tally = tallies.entry((call, role(path).to_owned())).or_default();
+        let tally = tallies.entry((request.call, role)).or_default();
         tally.calls += 1;
-        tally.failed += u64::from(bytes.is_none());
-        tally.bytes += bytes.unwrap_or(0);
+        tally.failed += u64::from(result.is_err());
+        tally.bytes += result.unwrap_or(0);
     }
 }

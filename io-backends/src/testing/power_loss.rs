@@ -18,7 +18,7 @@ use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use rustix::io::Errno;
@@ -36,11 +36,11 @@ use crate::os::lock::Held;
 use crate::os::mmap::{MapAccess, MappedRegion};
 use crate::spec::{BackendSpec, Cache, Engine};
 use crate::sync::DiskMutex as Mutex;
-use crate::testing::hook::Call;
 use crate::testing::power_loss::deferred::deferred;
 use crate::testing::power_loss::disk::{Disk, Id, SECTOR, Sectors};
 use crate::testing::power_loss::write_queue::WriteQueue;
 use crate::ticket::Ticket;
+use crate::wrapper::request::Call;
 
 /// An in-memory backend that simulates power loss, for crash-consistency tests.
 ///
@@ -177,6 +177,7 @@ impl PowerLoss {
     }
 
     /// Creates an empty file system whose appenders follow `plan`, also [`after`](Self::after) a power loss.
+    #[doc(hidden)]
     pub fn with_plan(plan: AppendPlan) -> Self {
         Self::with_shape(Shape {
             plan,
@@ -256,6 +257,7 @@ impl PowerLoss {
     ///
     /// A write or preallocation that does not fit fails with `ENOSPC`. Unlike with [`fill_at`](Self::fill_at), released space can
     /// be used again, and [`Namespace::available_space`] returns the rest. The copy from [`after`](Self::after) has no limit.
+    #[doc(hidden)]
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state.lock().capacity = bytes;
     }
@@ -263,6 +265,7 @@ impl PowerLoss {
     /// Limits the [used inodes](Self::used_inodes) to `count`, or removes the limit.
     ///
     /// At the limit, creating a file or a directory fails with `ENOSPC`. The copy from [`after`](Self::after) has no limit.
+    #[doc(hidden)]
     pub fn set_inode_limit(&self, count: Option<u64>) {
         self.state.lock().inode_limit = count;
     }
@@ -273,21 +276,25 @@ impl PowerLoss {
     /// The default is 0, also in the copy from [`after`](Self::after).
     ///
     /// Source: Linux `xfs_create` and `xfs_rename`.
+    #[doc(hidden)]
     pub fn set_creation_space(&self, bytes: u64) {
         self.state.lock().creation_space = bytes;
     }
 
     /// Returns the number of files and directories that have a name, including the root.
+    #[doc(hidden)]
     pub fn used_inodes(&self) -> u64 {
         self.state.lock().disk.used_inodes()
     }
 
     /// Returns the size in bytes of the written and preallocated sectors of all files that have a name.
+    #[doc(hidden)]
     pub fn used_space(&self) -> u64 {
         self.state.lock().disk.used_space()
     }
 
     /// Returns the part of the [used space](Self::used_space) that a file or a directory takes, or 0 if it does not exist.
+    #[doc(hidden)]
     pub fn used_space_of(&self, path: &Path) -> u64 {
         let disk = &self.state.lock().disk;
         disk.find(path).map_or(0, |id| disk.space_of(id))
@@ -302,6 +309,7 @@ impl PowerLoss {
     }
 
     /// Returns whether the failure scheduled by [`fail_sync`](Self::fail_sync) is still to come.
+    #[doc(hidden)]
     pub fn will_fail_sync(&self) -> bool {
         self.state.lock().syncs_before_failure.is_some()
     }
@@ -328,6 +336,7 @@ impl PowerLoss {
     /// Works like [`after`](Self::after), but keeps the sectors of mapped files that have not changed since their sync.
     ///
     /// A real disk does so too. Use this to check that a synced index is correct, and not only that a wrong one is harmless.
+    #[doc(hidden)]
     pub fn after_keeping_synced_maps(&self, loss: Loss) -> PowerLoss {
         self.restart(loss, Sectors::Changed)
     }
@@ -436,8 +445,8 @@ impl Backend for PowerLoss {
         Ok(Arc::new(PowerFile { inner: file, id, shape, queue, state: self.state.clone() }))
     }
 
-    fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
-        self.inner.drive(max_wait)
+    fn check_dir(&self, _dir: &Path) -> Result<(), IoError> {
+        Ok(())
     }
 }
 
@@ -700,10 +709,11 @@ impl RawFile for PowerFile {
         Ok(region)
     }
 
-    #[allow(deprecated, reason = "forwards the call")]
-    fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
+    #[allow(unsafe_code, reason = "forwards the call")]
+    unsafe fn map_view(&self, range: Range<u64>) -> Result<Bytes, IoError> {
         self.state.lock().check("map", &self.inner.path())?;
-        self.inner.map_bytes(range)
+        // SAFETY: the caller meets the same contract for the same file.
+        unsafe { self.inner.map_view(range) }
     }
 
     fn as_fd(&self) -> Option<BorrowedFd<'_>> {

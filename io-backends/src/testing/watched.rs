@@ -3,11 +3,13 @@
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::backend::{Backend, Namespace, OpenHow, RawFile};
 use crate::error::IoError;
-use crate::testing::hook::{Call, Hook, Hooked, Plan, backend_by_field};
+use crate::testing::double::{backend_by_inner, is_visible};
+use crate::wrapper::Wrapper;
+use crate::wrapper::backend::Wrapped;
+use crate::wrapper::request::{Call, Request};
 
 /// The stage of a call at which [`Watched`] invokes its callback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +22,7 @@ pub enum Moment {
     Failed,
 }
 
-/// A backend wrapper that invokes a callback before and after each [`Call`].
+/// A backend wrapper that invokes a callback before and after each [`Call`], except `Claim`, `CheckDir` and `Hint`.
 ///
 /// The callback runs on the calling thread, and the wrapper holds no lock. It can record the order of calls,
 /// or block to delay one. It must not call the backend.
@@ -47,7 +49,7 @@ pub enum Moment {
 /// ```
 #[derive(Debug)]
 pub struct Watched {
-    inner: Hooked<Watcher>,
+    inner: Wrapped<Watcher>,
 }
 
 struct Watcher(Box<Callback>);
@@ -60,20 +62,30 @@ impl Watched {
         inner: Arc<dyn Backend>,
         callback: impl Fn(Moment, Call, &Path) + Send + Sync + 'static,
     ) -> Self {
-        Self { inner: Hooked::new(inner, Watcher(Box::new(callback))) }
+        Self { inner: Wrapped::new(inner, Watcher(Box::new(callback))) }
     }
 }
 
-backend_by_field!(Watched, inner);
+backend_by_inner!(Watched);
 
-impl Hook for Watcher {
-    fn before(&self, call: Call, path: &Path, _size: u64) -> Plan {
-        (self.0)(Moment::Before, call, path);
-        Plan::Go
+impl Watcher {
+    fn report(&self, moment: Moment, request: &Request<'_>) {
+        if is_visible(request.call) {
+            (self.0)(moment, request.call, &request.path());
+        }
+    }
+}
+
+impl Wrapper for Watcher {
+    const CHANGES_BYTES: bool = false;
+    const IS_REPEATABLE: bool = true;
+
+    fn before(&self, request: &Request<'_>) {
+        self.report(Moment::Before, request);
     }
 
-    fn after(&self, call: Call, path: &Path, bytes: Option<u64>) {
-        (self.0)(if bytes.is_some() { Moment::Done } else { Moment::Failed }, call, path);
+    fn after(&self, request: &Request<'_>, result: Result<u64, &IoError>) {
+        self.report(if result.is_ok() { Moment::Done } else { Moment::Failed }, request);
     }
 }
 

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kseg_io_backends::custom::Space;
-use kseg_io_backends::internal::{as_background, as_deferred};
+use kseg_io_backends::custom::{Space, Wrapper};
+use kseg_io_backends::internal::{WrappedFile, as_background, as_deferred};
 use kseg_io_backends::{
-    Advice, Align, Appender, Backend, BackendSpec, FileCaps, Op, OpenHow, RawFile, Reserve, Ticket, Verdict,
+    Advice, Appender, Backend, BackendSpec, FileCaps, Op, OpenHow, RawFile, Reserve, Ticket, Verdict,
     appender, open,
 };
 
@@ -19,48 +19,42 @@ use crate::skip::skip;
 
 /// A file that requires aligned writes.
 #[derive(Debug)]
-struct Strict(Arc<dyn RawFile>);
+struct Strict;
 
 /// A file that records its operations. Its appender has no timer, which could add some at any time.
 #[derive(Debug)]
-struct Recording(Arc<dyn RawFile>, Mutex<Vec<Op>>);
+struct Recording(Mutex<Vec<Op>>);
 
-impl RawFile for Strict {
-    forward_to!(0);
+impl Wrapper for Strict {
+    const CHANGES_BYTES: bool = false;
+    const IS_REPEATABLE: bool = true;
 
-    fn align(&self) -> Align {
-        self.0.align()
-    }
-
-    fn caps(&self) -> FileCaps {
-        let mut caps = self.0.caps();
+    fn caps(&self, file: &dyn RawFile) -> FileCaps {
+        let mut caps = file.caps();
         caps.plan.unaligned = 0;
         caps
     }
 
-    fn submit(&self, op: Op) -> Ticket {
+    fn submit(&self, file: &dyn RawFile, op: Op, _: impl Fn(Op) -> Ticket) -> Ticket {
         if let Op::Write { at, data, .. } = &op {
-            let (block, memory) = (u64::from(self.align().block.get()), self.align().memory.get() as usize);
+            let (block, memory) = (u64::from(file.align().block.get()), file.align().memory.get() as usize);
             assert!(at.is_multiple_of(block), "position {at}");
             for part in data.parts() {
                 assert!((part.len() as u64).is_multiple_of(block), "size {}", part.len());
                 assert!((part.as_ptr() as usize).is_multiple_of(memory), "address");
             }
         }
-        self.0.submit(op)
+        file.submit(op)
     }
 }
 
-impl RawFile for Recording {
-    forward_to!(0);
+impl Wrapper for Recording {
+    const CHANGES_BYTES: bool = false;
+    const IS_REPEATABLE: bool = true;
 
-    fn align(&self) -> Align {
-        self.0.align()
-    }
-
-    fn caps(&self) -> FileCaps {
+    fn caps(&self, file: &dyn RawFile) -> FileCaps {
         // Only the capabilities of a built-in backend have its timer.
-        let inner = self.0.caps();
+        let inner = file.caps();
         let mut caps = FileCaps::NONE;
         caps.write_through = inner.write_through;
         caps.descriptor = inner.descriptor;
@@ -69,9 +63,9 @@ impl RawFile for Recording {
         caps
     }
 
-    fn submit(&self, op: Op) -> Ticket {
-        self.1.lock().unwrap().push(op.clone());
-        self.0.submit(op)
+    fn submit(&self, file: &dyn RawFile, op: Op, _: impl Fn(Op) -> Ticket) -> Ticket {
+        self.0.lock().unwrap().push(op.clone());
+        file.submit(op)
     }
 }
 
@@ -82,7 +76,10 @@ fn preallocation_uses_whole_blocks() {
         let Some(backend) = fixtures::backend(spec, dir.path()) else { continue };
         let path = dir.path().join(format!("{spec}.log"));
         std::fs::write(&path, [0; 100]).unwrap();
-        let recording = Arc::new(Recording(backend.open(&path, OpenHow::Write).unwrap(), Mutex::default()));
+        let recording = Arc::new(WrappedFile::new(
+            backend.open(&path, OpenHow::Write).unwrap(),
+            Recording(Mutex::default()),
+        ));
         let log = appender(Arc::clone(&recording) as Arc<dyn RawFile>, 100).unwrap();
         for index in 0..100 {
             log.append(Bytes::from(bytes(index * 777, 777)).into()).unwrap();
@@ -90,7 +87,7 @@ fn preallocation_uses_whole_blocks() {
         log.truncate(5000).unwrap();
         log.append(Bytes::from(bytes(0, 50_000)).into()).unwrap();
         let block = u64::from(recording.align().block.get());
-        let ops = recording.1.lock().unwrap();
+        let ops = recording.wrapper().0.lock().unwrap();
         let ranges = ops.iter().filter_map(|op| match op {
             Op::Reserve { range, .. } => Some(range),
             _ => None,
@@ -113,7 +110,7 @@ fn with_each_direct(test: impl Fn(&str, &dyn Backend, &Path)) {
 fn strict(backend: &dyn Backend, path: &Path, len: u64) -> Arc<dyn Appender> {
     let file = backend.open(path, OpenHow::Create).unwrap();
     assert!(!file.align().is_none());
-    appender(Arc::new(Strict(file)), len).unwrap()
+    appender(Arc::new(WrappedFile::new(file, Strict)), len).unwrap()
 }
 
 fn bytes(from: usize, len: usize) -> Vec<u8> {
@@ -151,21 +148,23 @@ fn writes_are_block_aligned_and_leave_no_gaps() {
 fn a_small_flush_writes_no_padding_and_does_not_truncate() {
     let applies = |spec: &str| spec.contains("direct") && !spec.contains("zeroed");
     fixtures::with_each_of(applies, |spec, backend, dir| {
-        let file =
-            Arc::new(Recording(backend.open(&dir.join("0.log"), OpenHow::Create).unwrap(), Mutex::default()));
+        let file = Arc::new(WrappedFile::new(
+            backend.open(&dir.join("0.log"), OpenHow::Create).unwrap(),
+            Recording(Mutex::default()),
+        ));
         let plan = file.caps().plan;
         assert!(!matches!(plan.space, Space::Zeroed(_)), "{spec}");
         let (block, chunk) = (u64::from(file.align().block.get()), u64::from(plan.chunk));
         let log = appender(Arc::clone(&file) as Arc<dyn RawFile>, 0).unwrap();
         let mut end = 0;
         let mut flushed = |size: usize| {
-            file.1.lock().unwrap().clear();
+            file.wrapper().0.lock().unwrap().clear();
             let given = bytes(end, size);
             log.append(Bytes::from(given).into()).unwrap();
             end += size;
             assert_eq!(log.flush().unwrap(), end as u64);
             assert!(std::fs::read(dir.join("0.log")).unwrap() == bytes(0, end), "{spec}: at {end}");
-            (end as u64, std::mem::take(&mut *file.1.lock().unwrap()))
+            (end as u64, std::mem::take(&mut *file.wrapper().0.lock().unwrap()))
         };
         // Preallocation stops extending the file once flushes turn out to be frequent.
         flushed(10);
@@ -406,7 +405,7 @@ fn a_view_does_not_block_appends_to_its_last_block() {
             log.append(Bytes::from(bytes(len, size)).into()).unwrap();
             len += size;
             assert_eq!(log.flush().unwrap(), len as u64, "{spec}");
-            views.push(log.file().map_bytes(0..len as u64).unwrap());
+            views.push(fixtures::view(log.file(), 0..len as u64).unwrap());
         }
         for view in &views {
             assert!(*view == bytes(0, view.len()), "{spec}");
@@ -442,14 +441,4 @@ fn concurrent_probes_select_the_same_backend() {
         });
     }
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "nothing is left behind");
-}
-
-#[test]
-#[allow(deprecated, reason = "tests the default")]
-fn a_file_without_its_own_views_returns_copies() {
-    let backend = kseg_io_backends::open("memory").unwrap();
-    backend.names().write("/file".as_ref(), b"abcdef", false).unwrap();
-    let file = Strict(backend.open("/file".as_ref(), OpenHow::Read).unwrap());
-    assert_eq!(file.map_bytes(2..6).unwrap(), &b"cdef"[..]);
-    assert_eq!(file.map_bytes(2..7).unwrap_err().verdict(), kseg_io_backends::Verdict::Misuse);
 }

@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::executor::block_on;
-use kseg_io_backends::custom::Completer;
+use kseg_io_backends::custom::{Completer, Wrapper};
+use kseg_io_backends::internal::WrappedFile;
 use kseg_io_backends::{
-    Align, Appender, Backend, Call, Fault, Faulty, FileCaps, MemoryBackend, Metered, Moment, Op, OpenHow,
-    RawFile, SyncHandle, Ticket, Verdict, Watched, appender,
+    Appender, Backend, Call, Fault, Faulty, FileCaps, MemoryBackend, Metered, Moment, Op, OpenHow, RawFile,
+    SyncHandle, Ticket, Verdict, Watched, appender,
 };
 
 use crate::fixtures;
@@ -291,29 +292,25 @@ fn preallocation_proceeds_while_background_threads_are_busy() {
 /// A file that completes writes in reverse order once `DEPTH` of them are in flight.
 #[derive(Debug)]
 struct Batching {
-    file: Arc<dyn RawFile>,
     in_flight: Mutex<Vec<(Op, Completer)>>,
 }
 
 const DEPTH: u32 = 4;
 const CHUNK: u32 = 4096;
 
-impl RawFile for Batching {
-    forward_to!(file);
+impl Wrapper for Batching {
+    const CHANGES_BYTES: bool = false;
+    const IS_REPEATABLE: bool = true;
 
-    fn align(&self) -> Align {
-        self.file.align()
-    }
-
-    fn caps(&self) -> FileCaps {
-        let mut caps = self.file.caps();
+    fn caps(&self, file: &dyn RawFile) -> FileCaps {
+        let mut caps = file.caps();
         (caps.parallel_append, caps.plan.depth, caps.plan.chunk) = (true, DEPTH, CHUNK);
         caps
     }
 
-    fn submit(&self, op: Op) -> Ticket {
+    fn submit(&self, file: &dyn RawFile, op: Op, _: impl Fn(Op) -> Ticket) -> Ticket {
         if !matches!(op, Op::Write { .. }) {
-            return self.file.submit(op);
+            return file.submit(op);
         }
         let (completer, ticket) = Ticket::pending();
         let mut in_flight = self.in_flight.lock().unwrap();
@@ -321,7 +318,7 @@ impl RawFile for Batching {
         assert!(in_flight.len() <= DEPTH as usize);
         if in_flight.len() == DEPTH as usize {
             for (op, completer) in in_flight.drain(..).rev() {
-                completer.complete(self.file.submit(op).wait());
+                completer.complete(file.submit(op).wait());
             }
         }
         ticket
@@ -332,7 +329,8 @@ impl RawFile for Batching {
 fn writes_fill_the_queue_depth_and_complete_in_any_order() {
     with_timeout(|| {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
-        let log = appender(Arc::new(Batching { file, in_flight: Mutex::default() }), 0).unwrap();
+        let log =
+            appender(Arc::new(WrappedFile::new(file, Batching { in_flight: Mutex::default() })), 0).unwrap();
         let all: Vec<u8> = (0..3 * DEPTH * CHUNK).map(|place| (place * 31 % 251) as u8).collect();
         for part in all.chunks(CHUNK as usize) {
             log.append(Bytes::copy_from_slice(part).into()).unwrap();

@@ -377,7 +377,7 @@ fn an_injected_error_names_its_operation_and_path() {
         ("read", file.read_at(&mut [0], 0).err()),
         ("length", file.len().err()),
         ("map", file.map(0, MapAccess::Read).err()),
-        ("map", file.map_bytes(0..0).err()),
+        ("map", fixtures::view(&file, 0..0).err()),
         ("make directory", names.create_dir_all(path).err()),
         ("list", names.list(path).err()),
         ("stat", names.stat(path).err()),

@@ -1,11 +1,13 @@
 //! Test directories on several file systems, and their backends. Unavailable ones are reported and skipped.
 
 use std::io::Write;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, BackendSpec};
+use bytes::Bytes;
+use kseg_io_backends::{Backend, BackendSpec, IoError, RawFile};
 
 use crate::sample::some_available;
 use crate::skip::skip;
@@ -241,4 +243,11 @@ pub(crate) fn traced(test: &str, trace: &str, dir: &Path) -> Option<String> {
 pub(crate) fn remove_and_free(path: &Path) {
     std::fs::File::create(path).unwrap();
     std::fs::remove_file(path).unwrap();
+}
+
+/// Returns a view of a file that the test changes only through this crate.
+#[allow(unsafe_code, reason = "tests the views")]
+pub(crate) fn view(file: &Arc<dyn RawFile>, range: Range<u64>) -> Result<Bytes, IoError> {
+    // SAFETY: each test has files of its own, and does not bypass the crate while it holds a view.
+    unsafe { file.map_view(range) }
 }

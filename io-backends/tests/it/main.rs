@@ -1,10 +1,5 @@
 //! Behaviour of the crate, seen from outside.
 #![cfg(not(loom))]
-#![allow(deprecated, reason = "tests `map_bytes`, which backends implement")]
-
-#[macro_use]
-#[path = "../support/forward.rs"]
-mod forward;
 
 mod anchor;
 mod buffers;
@@ -18,6 +13,7 @@ mod direct;
 mod disk_full;
 #[cfg(feature = "testing")]
 mod durability;
+mod errors;
 #[cfg(feature = "testing")]
 mod faults;
 mod fixtures;
@@ -59,3 +55,4 @@ mod stalls;
 mod sweep;
 mod tails;
 mod uring;
+mod wrappers;

@@ -9,6 +9,8 @@ use kseg_io_backends::{
     Backend, IoError, MapAccess, Op, OpenHow, RawFile, StdBackend, Through, Verdict, appender, write_all,
 };
 
+use crate::fixtures::view;
+
 fn file(dir: &Path, len: usize) -> Arc<dyn RawFile> {
     let file = StdBackend::new().open(&dir.join("0.log"), OpenHow::Create).unwrap();
     write_all(&*file, 0, Bytes::from(vec![7; len]).into()).unwrap();
@@ -30,7 +32,7 @@ fn a_view_is_safe_from_every_handle_of_its_file() {
     let dir = tempfile::tempdir().unwrap();
     let backend = StdBackend::new();
     let file = file(dir.path(), 10_000);
-    let view = file.map_bytes(100..5000).unwrap();
+    let view = view(&file, 100..5000).unwrap();
     let other = backend.open(&dir.path().join("0.log"), OpenHow::Write).unwrap();
     drop(file);
     busy(write(&*other, 0));
@@ -56,18 +58,18 @@ fn a_view_is_refused_where_a_writable_region_could_change_it() {
     let dir = tempfile::tempdir().unwrap();
     let file = file(dir.path(), 10_000);
     let region = file.map(5000, MapAccess::Write).unwrap();
-    busy(file.map_bytes(4999..6000));
-    assert_eq!(file.map_bytes(5000..6000).unwrap().len(), 1000);
+    busy(view(&file, 4999..6000));
+    assert_eq!(view(&file, 5000..6000).unwrap().len(), 1000);
     drop(region);
     let _reading = file.map(5000, MapAccess::Read).unwrap();
-    assert_eq!(file.map_bytes(0..6000).unwrap().len(), 6000);
+    assert_eq!(view(&file, 0..6000).unwrap().len(), 6000);
 }
 
 #[test]
 fn a_truncation_blocked_by_a_view_fails_without_fencing() {
     let dir = tempfile::tempdir().unwrap();
     let log = appender(file(dir.path(), 10_000), 10_000).unwrap();
-    let view = log.file().map_bytes(0..8000).unwrap();
+    let view = view(log.file(), 0..8000).unwrap();
     busy(log.truncate(7999));
     assert_eq!((log.marks().accepted(), log.marks().fenced()), (10_000, false));
     log.truncate(9000).unwrap();
@@ -123,18 +125,18 @@ fn a_file_stays_mapped_between_views_while_its_handle_lives() {
 
     let dir = tempfile::tempdir().unwrap();
     let file = file(dir.path(), 10_000);
-    let first = file.map_bytes(100..5000).unwrap();
-    let second = file.map_bytes(4000..9000).unwrap();
+    let first = view(&file, 100..5000).unwrap();
+    let second = view(&file, 4000..9000).unwrap();
     assert_eq!(maps_of(dir.path()), 1);
     drop((first, second));
     assert_eq!(maps_of(dir.path()), 1);
     // After rewrites, truncation and growth, a new view shows the current contents.
     write(&*file, 4999).unwrap();
-    assert_eq!(&file.map_bytes(4998..5001).unwrap()[..], &[7, b'x', 7]);
+    assert_eq!(&view(&file, 4998..5001).unwrap()[..], &[7, b'x', 7]);
     file.submit(Op::SetLen { len: 4000 }).wait().result.unwrap();
-    assert_eq!(file.map_bytes(3000..4001).unwrap_err().verdict(), Verdict::Misuse);
+    assert_eq!(view(&file, 3000..4001).unwrap_err().verdict(), Verdict::Misuse);
     write_all(&*file, 4000, Bytes::from(vec![8; 100_000]).into()).unwrap();
-    let third = file.map_bytes(3999..104_000).unwrap();
+    let third = view(&file, 3999..104_000).unwrap();
     assert_eq!((third[0], third[1], third[100_000]), (7, 8, 8));
     assert_eq!(maps_of(dir.path()), 1);
     drop(file);
@@ -158,12 +160,12 @@ fn the_number_of_cached_maps_is_bounded() {
             file
         })
         .collect();
-    let views: Vec<_> = files.iter().map(|file| file.map_bytes(0..100).unwrap()).collect();
+    let views: Vec<_> = files.iter().map(|file| view(file, 0..100).unwrap()).collect();
     assert_eq!(maps_of(dir.path()), 80);
     drop(views);
     assert!((1..=64).contains(&maps_of(dir.path())));
     for (n, file) in files.iter().enumerate() {
-        assert_eq!(&file.map_bytes(10..20).unwrap()[..], &[n as u8; 10]);
+        assert_eq!(&view(file, 10..20).unwrap()[..], &[n as u8; 10]);
     }
     drop(files);
     assert_eq!(maps_of(dir.path()), 0);

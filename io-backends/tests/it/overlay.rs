@@ -10,6 +10,8 @@ use kseg_io_backends::{
     Backend, Kind, MapAccess, MemoryBackend, Op, OpenHow, Overlay, Verdict, appender, open, write_all,
 };
 
+use crate::fixtures::view;
+
 /// All names, with contents and times.
 fn all(backend: &dyn Backend, dir: &Path) -> BTreeMap<PathBuf, (Option<Vec<u8>>, SystemTime)> {
     let mut found = BTreeMap::new();
@@ -80,7 +82,7 @@ fn changes_are_visible_only_in_the_overlay() {
     assert_eq!(read(&overlay, "/d/uno").as_deref(), Some("firs-rate"));
     let other = overlay.open(p("/d/uno"), OpenHow::Write).unwrap();
     other.map(8, MapAccess::Write).unwrap().store(0, *b"FIRS");
-    assert_eq!(&file.map_bytes(0..9).unwrap()[..], b"FIRS-rate");
+    assert_eq!(&view(&file, 0..9).unwrap()[..], b"FIRS-rate");
     let time = SystemTime::UNIX_EPOCH + Duration::from_secs(7);
     overlay.names().set_modified(p("/d/uno"), time).unwrap();
     assert_eq!(overlay.names().stat(p("/d/uno")).unwrap().unwrap().modified, time);
@@ -100,17 +102,17 @@ fn a_handle_follows_its_file_through_copy_and_removal() {
     let reader = overlay.open(p, OpenHow::Read).unwrap();
     let writer = overlay.open(p, OpenHow::Write).unwrap();
     write_all(&*writer, 0, Bytes::from_static(b"F").into()).unwrap();
-    assert_eq!(&reader.map_bytes(0..5).unwrap()[..], b"First");
+    assert_eq!(&view(&reader, 0..5).unwrap()[..], b"First");
     let refused = reader.submit(Op::SetLen { len: 1 }).wait().result.unwrap_err();
     assert_eq!(refused.verdict(), Verdict::Misuse);
     overlay.names().remove(p).unwrap();
     write_all(&*writer, 1, Bytes::from_static(b"I").into()).unwrap();
-    assert_eq!((&writer.map_bytes(0..5).unwrap()[..], read(&overlay, "/d/one")), (&b"FIrst"[..], None));
+    assert_eq!((&view(&writer, 0..5).unwrap()[..], read(&overlay, "/d/one")), (&b"FIrst"[..], None));
     // The same holds for a file that is removed before its first write.
     let writer = overlay.open(Path::new("/d/two"), OpenHow::Write).unwrap();
     overlay.names().remove(Path::new("/d/two")).unwrap();
     write_all(&*writer, 0, Bytes::from_static(b"S").into()).unwrap();
-    assert_eq!((&writer.map_bytes(0..6).unwrap()[..], read(&overlay, "/d/two")), (&b"Second"[..], None));
+    assert_eq!((&view(&writer, 0..6).unwrap()[..], read(&overlay, "/d/two")), (&b"Second"[..], None));
 }
 
 /// With a concurrent writer, a reader sees the file as it was when opened.
@@ -126,7 +128,7 @@ fn a_file_keeps_its_length_when_the_underlying_one_grows() {
     assert_eq!((file.len().unwrap(), read(&overlay, "/file").as_deref()), (2, Some("12")));
     assert_eq!(overlay.names().stat(path).unwrap().unwrap().len, 2);
     assert_eq!(overlay.open(path, OpenHow::Read).unwrap().map(2, MapAccess::Read).unwrap().len(), 2);
-    assert!(file.map_bytes(0..4).is_err());
+    assert!(view(&file, 0..4).is_err());
     // Truncation of the underlying file is reported.
     theirs.submit(Op::SetLen { len: 1 }).wait().result.unwrap();
     let cut = file.map(2, MapAccess::Write).unwrap_err();

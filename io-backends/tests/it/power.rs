@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use kseg_io_backends::custom::{AppendPlan, Space};
+use kseg_io_backends::custom::{AppendPlan, Space, Wrapper};
+use kseg_io_backends::internal::WrappedFile;
 use kseg_io_backends::{
     Align, Appender, Backend, Call, FileCaps, IoError, Loss, MapAccess, Op, OpenHow, PowerLoss, RawFile,
     Reserve, Through, Ticket, Verdict, appender, conformance,
@@ -209,7 +210,6 @@ fn every_call_fails_after_power_loss() {
 /// A simulated file that mimics an engine with aligned or asynchronous writes.
 #[derive(Debug)]
 struct Shaped {
-    file: Arc<dyn RawFile>,
     block: u32,
     plan: AppendPlan,
     /// Whether there was a write of whole blocks, and one that was not.
@@ -217,29 +217,30 @@ struct Shaped {
     odd: AtomicBool,
 }
 
-impl RawFile for Shaped {
-    forward_to!(file);
+impl Wrapper for Shaped {
+    const CHANGES_BYTES: bool = false;
+    const IS_REPEATABLE: bool = true;
 
-    fn align(&self) -> Align {
+    fn align(&self, _: &dyn RawFile) -> Align {
         let block = self.block.try_into().unwrap();
         Align::new(block, 1.try_into().unwrap(), block)
     }
 
-    fn caps(&self) -> FileCaps {
-        let mut caps = self.file.caps();
+    fn caps(&self, file: &dyn RawFile) -> FileCaps {
+        let mut caps = file.caps();
         caps.parallel_append = true;
         caps.plan = self.plan;
         caps
     }
 
-    fn submit(&self, op: Op) -> Ticket {
+    fn submit(&self, file: &dyn RawFile, op: Op, _: impl Fn(Op) -> Ticket) -> Ticket {
         if let Op::Write { at, data, .. } = &op {
             let block = u64::from(self.block);
             let whole = at.is_multiple_of(block) && data.len().is_multiple_of(block);
             assert!(whole || data.len() < u64::from(self.plan.unaligned), "{} bytes at {at}", data.len());
             if whole { &self.whole } else { &self.odd }.store(true, Ordering::Relaxed);
         }
-        self.file.submit(op)
+        file.submit(op)
     }
 }
 
@@ -316,11 +317,12 @@ fn flushed_bytes_survive_power_loss_with_every_append_plan() {
                 disk.cut_at(begin + cut);
             }
             let (whole, odd) = Default::default();
-            let file = Arc::new(Shaped { file, block, plan, whole, odd });
+            let file = Arc::new(WrappedFile::new(file, Shaped { block, plan, whole, odd }));
             let mut durable = 0;
             let result =
                 appender(Arc::clone(&file) as Arc<dyn RawFile>, 0).and_then(|log| grow(&*log, &mut durable));
-            let writes = [&file.whole, &file.odd].map(|seen| seen.load(Ordering::Relaxed));
+            let writes =
+                [&file.wrapper().whole, &file.wrapper().odd].map(|seen| seen.load(Ordering::Relaxed));
             (result, durable, disk.calls() - begin, (writes[0], writes[1]), disk)
         };
         let (result, _, calls, seen, _) = run(None);

@@ -86,7 +86,6 @@ fn tickets_are_waited_for_in_any_order_from_any_thread() {
             });
         }
         assert_eq!(file.len().unwrap(), 40_000);
-        assert_eq!(backend.drive(std::time::Duration::from_millis(1)).unwrap(), 0, "nothing is left");
     });
 }
 
@@ -100,7 +99,7 @@ fn a_view_waits_for_writes_with_dropped_tickets() {
         };
         write(0).wait().result.unwrap();
         drop((1..10).map(|index| write(index * 100_000)).collect::<Vec<_>>());
-        let view = file.map_bytes(0..100_000).unwrap();
+        let view = fixtures::view(&file, 0..100_000).unwrap();
         assert_eq!(view, vec![7; 100_000]);
         assert!(write(50_000).wait().result.is_err(), "the view shows these bytes");
     });

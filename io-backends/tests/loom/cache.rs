@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_io_backends::custom::{Space, page_size};
+use kseg_io_backends::custom::{Space, Wrapper, page_size};
+use kseg_io_backends::internal::WrappedFile;
 use kseg_io_backends::{
     Align, Appender, Backend, FileCaps, MemoryBackend, Op, OpenHow, RawFile, Ticket, appender, open,
 };
@@ -14,24 +15,20 @@ use super::{BLOCK, append};
 /// A file in memory that belongs to a backend with direct I/O.
 #[derive(Debug)]
 struct Cached {
-    file: Arc<dyn RawFile>,
     caps: FileCaps,
 }
 
-impl RawFile for Cached {
-    forward_to!(file);
+impl Wrapper for Cached {
+    const CHANGES_BYTES: bool = false;
+    const IS_REPEATABLE: bool = true;
 
-    fn align(&self) -> Align {
+    fn align(&self, _: &dyn RawFile) -> Align {
         let block = BLOCK.try_into().unwrap();
         Align::new(block, block, block)
     }
 
-    fn caps(&self) -> FileCaps {
+    fn caps(&self, _: &dyn RawFile) -> FileCaps {
         self.caps
-    }
-
-    fn submit(&self, op: Op) -> Ticket {
-        self.file.submit(op)
     }
 }
 
@@ -46,7 +43,7 @@ pub(super) fn two_logs() -> [Arc<dyn Appender>; 2] {
 
     let logs = ["0.log", "1.log"].map(|name| {
         let file = MemoryBackend::new().open(Path::new(name), OpenHow::Create).unwrap();
-        appender(Arc::new(Cached { file, caps }), 0).unwrap()
+        appender(Arc::new(WrappedFile::new(file, Cached { caps })), 0).unwrap()
     });
     append(&*logs[0], b"abcd");
     assert_eq!(contents(&*logs[0]), "abcd");

@@ -96,15 +96,15 @@ fn survives(spec: &str, fault: Fault) -> bool {
 fn fail_each_call(spec: &str, errno: i32) {
     use Call::*;
     let mut calls = vec![
-        Write, SetLen, Reserve, Advise, Read, Len, Map, MapBytes, Open, CreateDir, List, Stat, Rename,
-        Remove, ReadFile, WriteFile, Replace,
+        Write, SetLen, Reserve, Advise, Read, Len, Map, MapView, Open, CreateDir, List, Stat, Rename, Remove,
+        ReadFile, WriteFile, Replace,
     ];
     if errno != Fault::ENOMEM {
         calls.extend([SyncDir, SyncFile]);
     }
     for call in calls {
         let fails = |n| survives(spec, Fault::on(call).nth(n).error(errno));
-        let is_optional = matches!(call, Advise | Reserve | Map | MapBytes | CreateDir | List);
+        let is_optional = matches!(call, Advise | Reserve | Map | MapView | CreateDir | List);
 
         assert!(fails(1) || is_optional, "the workload made no {call:?} call");
         sweep(2.., 6, fails);

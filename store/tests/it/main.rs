@@ -58,4 +58,5 @@ mod sweep;
 mod topics;
 mod transactions;
 mod unattended;
+mod wrapped;
 mod zeroed;

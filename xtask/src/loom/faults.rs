@@ -224,7 +224,7 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "lease-never-ends",
         file: "log/src/kafka/partition/lease.rs",
-        find: "*self.0.ended.write() = true;",
+        find: "*self.0.wrapper().ended.write() = true;",
         replace: "if !$ON { $OLD }",
         model: "a_deleted_log_never_writes_to_its_successor",
     },

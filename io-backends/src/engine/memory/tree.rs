@@ -13,20 +13,19 @@ use std::time::SystemTime;
 use bytes::Bytes;
 
 use crate::backend::{Entry, Kind, Namespace, OpenHow, Stat, combine, sync_now};
+use crate::engine::memory::Inode;
 use crate::engine::memory::contents::new_version;
 use crate::engine::memory::lock::{Guard, Lock};
-use crate::engine::memory::{Clock, Inode};
 use crate::engine::std_namespace::dir_and_temp_path;
 use crate::error::IoError;
 use crate::os::lock::{Held, LockMode, claimed};
-use crate::sync::{AtomicBool, DiskMutex as Mutex, Ordering};
+use crate::sync::{AtomicBool, DiskMutex as Mutex, Ordering, now};
 use crate::ticket::Ticket;
 
 #[derive(Debug)]
 pub(super) struct Tree {
     /// Keyed by normalized path. The root (the empty path) and the parent of every entry always exist.
     nodes: Mutex<Nodes>,
-    clock: Clock,
 }
 
 #[derive(Debug, Clone)]
@@ -45,9 +44,9 @@ struct Dir {
 }
 
 impl Dir {
-    fn new(clock: &Clock) -> Self {
+    fn new() -> Self {
         Self {
-            modified: clock.now(),
+            modified: now(),
             version: new_version(),
             claimed: Arc::new(AtomicBool::new(false)),
             lock: Lock::default(),
@@ -69,9 +68,9 @@ impl Drop for MemoryClaim {
 type Nodes = BTreeMap<OsString, Node>;
 
 impl Tree {
-    pub(super) fn new(clock: Clock) -> Self {
-        let root = (OsString::new(), Node::Dir(Dir::new(&clock)));
-        Self { nodes: Mutex::new(BTreeMap::from([root])), clock }
+    pub(super) fn new() -> Self {
+        let root = (OsString::new(), Node::Dir(Dir::new()));
+        Self { nodes: Mutex::new(BTreeMap::from([root])) }
     }
 
     pub(super) fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<Inode>> {
@@ -87,7 +86,7 @@ impl Tree {
             }
             None => {
                 parent_is_dir(&nodes, &path)?;
-                let file = Arc::new(Inode::new(self.clock.clone()));
+                let file = Arc::new(Inode::new());
                 self.touch_parent(&mut nodes, &path);
                 nodes.insert(path.into(), Node::File(Arc::clone(&file)));
                 Ok(file)
@@ -98,7 +97,7 @@ impl Tree {
     /// Records that the entry at `path` has been added or removed.
     fn touch_parent(&self, nodes: &mut Nodes, path: &Path) {
         if let Some(Node::Dir(dir)) = path.parent().and_then(|parent| nodes.get_mut(parent.as_os_str())) {
-            dir.modified = self.clock.now();
+            dir.modified = now();
             dir.version = new_version();
         }
     }
@@ -138,7 +137,7 @@ impl Namespace for Tree {
         for dir in above {
             if !nodes.contains_key(dir.as_os_str()) {
                 self.touch_parent(&mut nodes, dir);
-                nodes.insert(dir.into(), Node::Dir(Dir::new(&self.clock)));
+                nodes.insert(dir.into(), Node::Dir(Dir::new()));
             }
         }
         Ok(())
@@ -284,7 +283,7 @@ impl Namespace for Tree {
     fn write(&self, path: &Path, contents: &[u8], _sync: bool) -> Result<(), IoError> {
         let write = || {
             let file = self.open(path, OpenHow::Create)?;
-            let now = self.clock.now();
+            let now = now();
             let mut old = file.contents.write();
             let len = old.len().min(contents.len() as u64);
             old.set_len(len)?;

@@ -22,7 +22,7 @@ mod tests;
 use std::fmt;
 use std::mem;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use self::issuer::Issuer;
 use self::mailbox::{Mailbox, Queued};
@@ -112,28 +112,6 @@ impl Ring {
             }
         }
         Ticket::spawn_as(JobKind::Read, self.mailbox.disk(), move || read.run())
-    }
-
-    /// Implements [`Backend::drive`](crate::Backend::drive). Does not wait if nothing is in flight.
-    pub(super) fn drive(&self, max_wait: Duration) -> usize {
-        let start = Instant::now();
-        while !self.is_inherited() {
-            let mut state = self.mailbox.state.lock();
-            let left = max_wait.saturating_sub(start.elapsed());
-            self.mailbox.progress.wait_while_for(
-                &mut state,
-                |state| state.finished.is_empty() && state.unfinished > 0,
-                left,
-            );
-            let finished = mem::take(&mut state.finished);
-            drop(state);
-
-            let count = finished.iter().filter(|receipt| receipt.is_unclaimed()).count();
-            if count > 0 || finished.is_empty() || left.is_zero() {
-                return count;
-            }
-        }
-        0
     }
 
     /// Starts a sync as one of several.

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use super::ring::Ring;
 use crate::engine::std_namespace::SyncQueue;
@@ -48,20 +47,6 @@ impl Rings {
             by_disk.insert(disk, Arc::new(ring));
         }
         Arc::clone(by_disk.get(&disk).unwrap_or(&self.first))
-    }
-
-    /// Implements [`Backend::drive`](crate::Backend::drive).
-    pub(super) fn drive(&self, max_wait: Duration) -> usize {
-        let start = Instant::now();
-        let rings = Vec::from_iter(self.by_disk.lock().values().cloned());
-        let mut count = rings.iter().map(|ring| ring.drive(Duration::ZERO)).sum();
-
-        for ring in &rings {
-            if count == 0 {
-                count = ring.drive(max_wait.saturating_sub(start.elapsed()));
-            }
-        }
-        count
     }
 }
 

@@ -10,8 +10,8 @@ use crate::backend::{Backend, Kind, OpenHow};
 use crate::group::flush_all;
 use crate::op::{Op, Through};
 use crate::testing::faulty::{Fault, Faulty};
-use crate::testing::hook::Call;
 use crate::testing::power_loss::{Loss, PowerLoss};
+use crate::wrapper::request::Call;
 
 /// Checks that a backend that wraps another one keeps every durability promise, and forwards the free space and failed syncs.
 /// Also checks that a file has the same bytes through `Namespace` and `RawFile`.

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use bytes::Bytes;
 
-use super::{Case, EDGES, Fixture, one_write, pattern, read, submit, write};
+use super::{Case, EDGES, Fixture, one_write, pattern, read, submit, view, write};
 use crate::backend::{OpenHow, write_all};
 use crate::error::Verdict;
 use crate::op::{Advice, Gather, Op, Reserve, Through};
@@ -133,7 +133,7 @@ fn positions_beyond_four_gigabytes(fixture: &Fixture) {
     assert_eq!(file.len().unwrap(), FAR + 100);
     assert_eq!(read(&file, FAR - 3, 200), [vec![0; 3], pattern(FAR, 100)].concat());
     assert_eq!(read(&file, FAR & 0xffff_ffff, 10), [0; 10]);
-    let bytes = file.map_bytes(FAR..FAR + 100).unwrap();
+    let bytes = view(&file, FAR..FAR + 100).unwrap();
     assert_eq!(bytes, pattern(FAR, 100));
 }
 

@@ -1,9 +1,9 @@
-//! Conformance cases for [`RawFile::map`](crate::RawFile::map) and [`RawFile::map_bytes`](crate::RawFile::map_bytes).
+//! Conformance cases for [`RawFile::map`](crate::RawFile::map) and [`RawFile::map_view`](crate::RawFile::map_view).
 
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Case, Fixture, one_write, pattern, read, submit, write};
+use super::{Case, Fixture, one_write, pattern, read, submit, view, write};
 use crate::backend::OpenHow;
 use crate::error::Verdict;
 use crate::op::{Op, Through};
@@ -143,11 +143,11 @@ fn a_view_is_immutable(fixture: &Fixture) {
     for (from, to) in
         [(0, 0), (0, 100_000), (1, 2), (4095, 4097), (4096, 8192), (65_000, 100_000), (100_000, 100_000)]
     {
-        assert_eq!(file.map_bytes(from..to).unwrap(), pattern(from, (to - from) as usize));
+        assert_eq!(view(&file, from..to).unwrap(), pattern(from, (to - from) as usize));
     }
-    let view = file.map_bytes(10..90_000).unwrap();
-    let part = view.slice(100..);
-    drop(view);
+    let whole = view(&file, 10..90_000).unwrap();
+    let part = whole.slice(100..);
+    drop(whole);
     // Appends still succeed, and no change to the file affects the view.
     write(&file, 100_000, b"more");
     let overwritten = one_write(&file, 500, b"overwritten", Through::No);
@@ -161,7 +161,7 @@ fn a_view_is_immutable(fixture: &Fixture) {
     assert_eq!(part, pattern(110, 89_890));
     // Dropping a view allows writes and truncation again.
     let file = fixture.file("1.log", &pattern(0, 100));
-    drop(file.map_bytes(0..100).unwrap());
+    drop(view(&file, 0..100).unwrap());
     write(&file, 0, b"overwritten");
     submit(&file, Op::SetLen { len: 5 }).unwrap();
     assert_eq!(read(&file, 0, 100), b"overw");
@@ -174,6 +174,6 @@ fn a_view_is_immutable(fixture: &Fixture) {
 fn an_out_of_range_view_is_refused(fixture: &Fixture) {
     let file = fixture.file("0.log", &pattern(0, 100));
     for range in [0..101, 50..u64::MAX, 101..101, 60..50] {
-        assert_eq!(file.map_bytes(range.clone()).unwrap_err().verdict(), Verdict::Misuse, "{range:?}");
+        assert_eq!(view(&file, range.clone()).unwrap_err().verdict(), Verdict::Misuse, "{range:?}");
     }
 }

@@ -11,7 +11,7 @@ use crate::error::Verdict;
 use crate::spec::BackendSpec;
 
 pub(super) const CASES: &[Case] = &[
-    ("a backend has a name and nothing to drive", a_backend_has_a_name_and_nothing_to_drive),
+    ("a backend has a name", a_backend_has_a_name),
     ("directories are created with their parents", directories_are_created_with_their_parents),
     ("a list is sorted and complete", a_list_is_sorted_and_complete),
     ("missing paths are reported as absent", missing_paths_are_reported_as_absent),
@@ -40,14 +40,13 @@ fn a_backend_on_real_files_reports_the_free_space(fixture: &Fixture) {
     );
 }
 
-fn a_backend_has_a_name_and_nothing_to_drive(fixture: &Fixture) {
+fn a_backend_has_a_name(fixture: &Fixture) {
     let name = fixture.backend.name();
     assert!(!name.is_empty());
     assert!(
         !fixture.backend.is_built_in() || name.parse::<BackendSpec>().is_ok(),
         "a wrapper must not forward Backend::is_built_in"
     );
-    assert_eq!(fixture.backend.drive(Duration::ZERO).unwrap(), 0);
 }
 
 fn directories_are_created_with_their_parents(fixture: &Fixture) {

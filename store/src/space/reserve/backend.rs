@@ -1,15 +1,12 @@
 //! The backend through which a store uses its [`Reserve`] and keeps [held files](crate::space::holds).
 
-use std::ops::Range;
-use std::os::fd::BorrowedFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
+use kseg_io_backends::custom::{Request, Wrapped, Wrapper};
+use kseg_io_backends::internal::WrappedFile;
 use kseg_io_backends::{
-    Align, Backend, Done, Entry, FileCaps, Gather, Held, IoError, Kind, MapAccess, MappedRegion, Namespace,
-    Op, OpenHow, RawFile, Stat, Through, Ticket,
+    Backend, Call, Done, Gather, Held, IoError, Namespace, Op, OpenHow, RawFile, Through, Ticket,
 };
 
 use super::{Permit, Reserve, is_full};
@@ -18,66 +15,64 @@ use super::{Permit, Reserve, is_full};
 #[derive(Debug)]
 pub(crate) struct ReserveBackend {
     reserve: Arc<Reserve>,
-    backend: Arc<dyn Backend>,
     /// Whether segments use the reserve as other files do.
     is_for_repair: bool,
 }
 
 impl ReserveBackend {
     /// Wraps the store's own backend.
-    pub(crate) fn new(reserve: &Arc<Reserve>) -> Self {
-        ReserveBackend {
-            reserve: Arc::clone(reserve),
-            backend: Arc::clone(&reserve.backend),
-            is_for_repair: false,
-        }
+    pub(crate) fn new(reserve: &Arc<Reserve>) -> Wrapped<Self> {
+        let wrapper = ReserveBackend { reserve: Arc::clone(reserve), is_for_repair: false };
+        Wrapped::new(Arc::clone(&reserve.backend), wrapper)
     }
 
     /// Wraps the backend with buffered I/O, which a repair needs.
-    pub(crate) fn buffered(reserve: &Arc<Reserve>) -> Self {
-        ReserveBackend {
-            reserve: Arc::clone(reserve),
-            backend: Arc::clone(&reserve.outside),
-            is_for_repair: true,
-        }
-    }
-
-    fn inner(&self) -> &dyn Namespace {
-        self.backend.names()
+    pub(crate) fn buffered(reserve: &Arc<Reserve>) -> Wrapped<Self> {
+        let wrapper = ReserveBackend { reserve: Arc::clone(reserve), is_for_repair: true };
+        Wrapped::new(Arc::clone(&reserve.outside), wrapper)
     }
 
     /// Writes a file that has just received a spare, which may be too small.
-    fn write_spare(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
-        self.reserve.retry(path, contents.len() as u64, || self.inner().write(path, contents, sync))
+    fn write_spare(
+        &self,
+        names: &dyn Namespace,
+        path: &Path,
+        contents: &[u8],
+        sync: bool,
+    ) -> Result<(), IoError> {
+        self.reserve.retry(path, contents.len() as u64, || names.write(path, contents, sync))
     }
 
-    fn move_file(&self, from: &Path, to: &Path) -> Result<(), IoError> {
-        self.reserve.retry(to, 0, || self.inner().rename(from, to))
-    }
-
-    fn sync_parent(&self, path: &Path) -> Result<(), IoError> {
-        path.parent().map_or(Ok(()), |dir| self.inner().sync_dir(dir))
+    fn move_file(&self, names: &dyn Namespace, from: &Path, to: &Path) -> Result<(), IoError> {
+        self.reserve.retry(to, 0, || names.rename(from, to))
     }
 }
 
-impl Backend for ReserveBackend {
-    fn name(&self) -> &str {
-        self.backend.name()
+fn sync_parent(names: &dyn Namespace, path: &Path) -> Result<(), IoError> {
+    path.parent().map_or(Ok(()), |dir| names.sync_dir(dir))
+}
+
+impl Wrapper for ReserveBackend {
+    const CHANGES_BYTES: bool = false;
+    // `open` gives each writable file a wrapper of its own.
+    const WRAPS_FILES: bool = false;
+
+    fn around<T>(
+        &self,
+        request: &Request<'_>,
+        mut call: impl FnMut() -> Result<T, IoError>,
+    ) -> Result<T, IoError> {
+        if request.call == Call::CreateDir { self.reserve.retry(&request.path(), 0, call) } else { call() }
     }
 
-    fn names(&self) -> &dyn Namespace {
-        self
-    }
-
-    fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
-        let backend = &self.backend;
+    fn open(&self, backend: &dyn Backend, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
         let creates = matches!(how, OpenHow::Create | OpenHow::CreateNew);
         let open = || backend.open(path, how);
         let opened = if creates { self.reserve.in_turn(open) } else { open() };
         let inner = match opened {
             Ok(file) if how == OpenHow::Read => return Ok(file),
             Err(error) if is_full(&error) => {
-                if creates && self.inner().stat(path)?.is_none() {
+                if creates && backend.names().stat(path)?.is_none() {
                     self.reserve.supply(path, 0, error)?;
                     backend.open(path, OpenHow::Write)?
                 } else {
@@ -89,38 +84,27 @@ impl Backend for ReserveBackend {
         let is_segment = !self.is_for_repair && path.extension().is_some_and(|extension| extension == "log");
         let is_index =
             path.extension().is_some_and(|extension| extension == "index" || extension == "timeindex");
-        Ok(Arc::new(File { inner, reserve: self.reserve.clone(), is_segment, is_index }))
+        Ok(Arc::new(WrappedFile::new(inner, File { reserve: self.reserve.clone(), is_segment, is_index })))
     }
 
-    fn check_dir(&self, dir: &Path) -> Result<(), IoError> {
-        self.backend.check_dir(dir)
-    }
-
-    fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
-        self.backend.drive(max_wait)
-    }
-}
-
-#[deny(clippy::missing_trait_methods)]
-impl Namespace for ReserveBackend {
-    fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
-        let Err(error) = self.reserve.in_turn(|| self.inner().write(path, contents, sync)) else {
+    fn write(&self, names: &dyn Namespace, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
+        let Err(error) = self.reserve.in_turn(|| names.write(path, contents, sync)) else {
             return Ok(());
         };
         // A copy-on-write file system needs space even to overwrite. An empty spare must not replace the old contents.
         if is_full(&error)
-            && self.stat(path)?.is_some_and(|old| old.len > 0 && old.len == contents.len() as u64)
+            && names.stat(path)?.is_some_and(|old| old.len > 0 && old.len == contents.len() as u64)
         {
-            return self.replace(path, contents);
+            return self.replace(names, path, contents);
         }
         self.reserve.supply(path, contents.len() as u64, error)?;
-        self.write_spare(path, contents, sync)?;
+        self.write_spare(names, path, contents, sync)?;
         // The spare has replaced the file that the failed write left. A later sync of the file does not cover that rename.
-        self.sync_parent(path)
+        sync_parent(names, path)
     }
 
-    fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
-        let (names, len) = (self.inner(), contents.len() as u64);
+    fn replace(&self, names: &dyn Namespace, path: &Path, contents: &[u8]) -> Result<(), IoError> {
+        let len = contents.len() as u64;
         let error = match self.reserve.in_turn(|| names.replace(path, contents)) {
             Err(error) if is_full(&error) => error,
             replaced => return replaced,
@@ -131,94 +115,38 @@ impl Namespace for ReserveBackend {
         if names.read(path, len).is_ok_and(|old| old.as_deref() == Some(contents)) {
             names.remove(temporary)?;
             names.sync_file(path)?;
-            return self.sync_parent(path);
+            return sync_parent(names, path);
         }
         self.reserve.supply(temporary, len, error).inspect_err(|_| drop(names.remove(temporary)))?;
-        self.write_spare(temporary, contents, true).inspect_err(|_| drop(names.remove(temporary)))?;
-        self.rename(temporary, path)?;
-        self.sync_parent(path)?;
+        self.write_spare(names, temporary, contents, true).inspect_err(|_| drop(names.remove(temporary)))?;
+        self.rename(names, temporary, path)?;
+        sync_parent(names, path)?;
         // Take the blocks of the old file. An append reports it if the reserve stays short.
         let _ = self.reserve.refill();
         Ok(())
     }
 
-    fn create_dir_all(&self, dir: &Path) -> Result<(), IoError> {
-        self.reserve.retry(dir, 0, || self.inner().create_dir_all(dir))
+    fn rename(&self, names: &dyn Namespace, from: &Path, to: &Path) -> Result<(), IoError> {
+        self.reserve.holds.rename(from, to, &|from, to| self.move_file(names, from, to))
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
-        self.reserve.holds.rename(from, to, &|from, to| self.move_file(from, to))
-    }
-
-    fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError> {
+    fn lock(&self, names: &dyn Namespace, path: &Path) -> Result<Box<dyn Held>, IoError> {
         // Moving a spare here could replace a file that another process has just locked.
-        let held = self.reserve.retry(path, 0, || self.inner().lock(path))?;
+        let held = self.reserve.retry(path, 0, || names.lock(path))?;
         Ok(Box::new(DirLock { reserve: self.reserve.clone(), _held: held }))
     }
 
-    fn remove(&self, path: &Path) -> Result<bool, IoError> {
-        if self.reserve.holds.move_away(path, &|from, to| self.move_file(from, to)) {
+    fn remove(&self, names: &dyn Namespace, path: &Path) -> Result<bool, IoError> {
+        if self.reserve.holds.move_away(path, &|from, to| self.move_file(names, from, to)) {
             return Ok(true);
         }
         // A copy-on-write file system needs space to remove a file.
-        self.reserve.retry(path, 0, || self.inner().remove(path))
+        self.reserve.retry(path, 0, || names.remove(path))
     }
 
-    fn remove_dir_all(&self, dir: &Path) -> Result<(), IoError> {
-        self.reserve.holds.move_away(dir, &|from, to| self.move_file(from, to));
-        self.reserve.retry(dir, 0, || self.inner().remove_dir_all(dir))
-    }
-
-    fn list_names(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
-        self.inner().list_names(dir)
-    }
-
-    fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
-        self.inner().list(dir)
-    }
-
-    fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError> {
-        self.inner().stat(path)
-    }
-
-    fn sync_dir(&self, dir: &Path) -> Result<(), IoError> {
-        self.inner().sync_dir(dir)
-    }
-
-    fn sync_file(&self, path: &Path) -> Result<(), IoError> {
-        self.inner().sync_file(path)
-    }
-
-    fn start_sync(&self, path: &Path, kind: Kind) -> Ticket {
-        self.inner().start_sync(path, kind)
-    }
-
-    fn read(&self, path: &Path, limit: u64) -> Result<Option<Vec<u8>>, IoError> {
-        self.inner().read(path, limit)
-    }
-
-    fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
-        self.inner().lock_subdir(dir, parent_lock)
-    }
-
-    fn is_locked(&self, path: &Path) -> bool {
-        self.inner().is_locked(path)
-    }
-
-    fn copies_on_change(&self, path: &Path) -> bool {
-        self.inner().copies_on_change(path)
-    }
-
-    fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
-        self.inner().claim(dir)
-    }
-
-    fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError> {
-        self.inner().set_modified(path, to)
-    }
-
-    fn available_space(&self, path: &Path) -> Option<u64> {
-        self.backend.names().available_space(path)
+    fn remove_dir_all(&self, names: &dyn Namespace, dir: &Path) -> Result<(), IoError> {
+        self.reserve.holds.move_away(dir, &|from, to| self.move_file(names, from, to));
+        self.reserve.retry(dir, 0, || names.remove_dir_all(dir))
     }
 }
 
@@ -238,10 +166,9 @@ impl Drop for DirLock {
     }
 }
 
-/// A file that is open for writing.
+/// The wrapper of a file that is open for writing.
 #[derive(Debug)]
 struct File {
-    inner: Arc<dyn RawFile>,
     reserve: Arc<Reserve>,
     /// Whether it is a `.log` file. These grow only while the reserve is complete, and use it only for a deletion.
     is_segment: bool,
@@ -252,109 +179,59 @@ struct File {
 impl File {
     /// Fails if the disk has no space to complete the reserve, which takes precedence over new records.
     #[inline]
-    fn admit(&self) -> Result<(), IoError> {
+    fn admit(&self, file: &dyn RawFile) -> Result<(), IoError> {
         match self.reserve.refill() {
             Err(error) if is_full(&error) && !self.reserve.is_permitted() => {
-                Err(IoError::new("write", self.path(), error.kind().into()))
+                Err(IoError::new("write", file.path(), error.kind().into()))
             }
             _ => Ok(()),
         }
     }
 }
 
-impl RawFile for File {
-    fn start(self: Arc<Self>, op: Op) -> Ticket {
-        match op {
-            Op::Flush { .. } => Arc::clone(&self.inner).start(op),
-            Op::Write { .. } if self.is_segment && !Permit::covers_records() => {
-                Arc::clone(&self.inner).start(op)
-            }
-            op => self.submit(op),
-        }
-    }
+impl Wrapper for File {
+    const CHANGES_BYTES: bool = false;
 
-    fn start_read(self: Arc<Self>, at: u64, len: usize) -> Ticket {
-        Arc::clone(&self.inner).start_read(at, len)
-    }
-
-    fn submit(&self, op: Op) -> Ticket {
+    fn submit(&self, file: &dyn RawFile, op: Op, forward: impl Fn(Op) -> Ticket) -> Ticket {
         let bytes = match &op {
-            Op::Reserve { .. } if self.is_segment && !Permit::covers_records() => match self.admit() {
-                Ok(()) => return self.inner.submit(op),
+            Op::Reserve { .. } if self.is_segment && !Permit::covers_records() => match self.admit(file) {
+                Ok(()) => return file.submit(op),
                 Err(error) => return Ticket::ready(Done::new(Err(error))),
             },
             // A queued write has been accepted already, when its space was preallocated.
-            Op::Write { .. } if self.is_segment && !Permit::covers_records() => {
-                return self.inner.submit(op);
-            }
+            Op::Write { .. } if self.is_segment && !Permit::covers_records() => return forward(op),
             Op::Write { .. } | Op::Reserve { .. } if self.is_index => {
-                return self.reserve.in_turn(|| self.inner.submit(op));
+                return self.reserve.in_turn(|| file.submit(op));
             }
             Op::Write { data, .. } => data.len(),
             Op::Reserve { range, .. } => range.end.saturating_sub(range.start),
             Op::SetLen { .. } => 0,
-            _ => return self.inner.submit(op),
+            _ => return forward(op),
         };
         let position = if let Op::Write { at, .. } = op { at } else { 0 };
-        let submit = || self.inner.submit(op.clone()).wait().result;
-        let result = self.reserve.retry_at(&self.path(), position, bytes, submit);
+        let submit = || file.submit(op.clone()).wait().result;
+        let result = self.reserve.retry_at(&file.path(), position, bytes, submit);
         Ticket::ready(match op {
             Op::Write { data, .. } => Done::written(result, data),
             _ => Done::new(result),
         })
     }
 
-    fn write(&self, at: u64, data: Gather, through: Through) -> Done {
+    #[inline]
+    fn write_at(&self, file: &dyn RawFile, at: u64, data: Gather, through: Through) -> Done {
         if self.is_index {
-            return self.reserve.in_turn(|| self.inner.write(at, data, through));
+            return self.reserve.in_turn(|| file.write(at, data, through));
         }
         if !self.is_segment || Permit::covers_records() {
-            let write = || self.inner.write(at, data.clone(), through).result;
-            let result = self.reserve.retry_at(&self.path(), at, data.len(), write);
+            let write = || file.write(at, data.clone(), through).result;
+            let result = self.reserve.retry_at(&file.path(), at, data.len(), write);
             return Done::written(result, data);
         }
-        match self.admit() {
-            Ok(()) => self.inner.write(at, data, through),
+        match self.admit(file) {
+            Ok(()) => file.write(at, data, through),
             // Direct I/O writes bytes that an append has queued. A refusal would fail that append, but not remove them.
-            Err(_) if !self.inner.align().is_none() => self.inner.write(at, data, through),
+            Err(_) if !file.align().is_none() => file.write(at, data, through),
             Err(error) => Done::written(Err(error), data),
         }
-    }
-
-    fn path(&self) -> PathBuf {
-        self.inner.path()
-    }
-
-    fn align(&self) -> Align {
-        self.inner.align()
-    }
-
-    fn caps(&self) -> FileCaps {
-        self.inner.caps()
-    }
-
-    fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {
-        self.inner.read_at(into, at)
-    }
-
-    fn len(&self) -> Result<u64, IoError> {
-        self.inner.len()
-    }
-
-    fn map(&self, len: usize, access: MapAccess) -> Result<MappedRegion, IoError> {
-        self.inner.map(len, access)
-    }
-
-    #[allow(deprecated, reason = "forwards the call")]
-    fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
-        self.inner.map_bytes(range)
-    }
-
-    fn as_fd(&self) -> Option<BorrowedFd<'_>> {
-        self.inner.as_fd()
-    }
-
-    fn may_be_cached(&self, range: Range<u64>) -> bool {
-        self.inner.may_be_cached(range)
     }
 }

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use kseg_format::Batches;
+use kseg_io_backends::custom::{Request, Wrapped, Wrapper};
 use kseg_io_backends::internal::env;
-use kseg_io_backends::{
-    Backend, Call, Fault, Faulty, IoError, Loss, Metered, Namespace, OpenHow, PowerLoss, RawFile,
-};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_repair::{Problem, Verifier};
 use kseg_store::{
     Ack, Codec, Durability, ErrorKind, Partition, ReadOnlyPartition, Record, Result, StoredRecord,
@@ -187,31 +186,17 @@ fn every_kind_of_read_finds_the_records_that_are_only_in_the_journal() {
     });
 }
 
-/// A backend that reads the `other` partition whenever it opens a segment, as a concurrent thread can.
+/// A wrapper that reads another partition whenever it opens a segment, as a concurrent thread can.
 #[derive(Debug)]
-struct Interleaved {
-    disk: PowerLoss,
-    other: ReadOnlyPartition,
-}
+struct Interleaved(ReadOnlyPartition);
 
-impl Backend for Interleaved {
-    fn name(&self) -> &str {
-        self.disk.name()
-    }
+impl Wrapper for Interleaved {
+    const CHANGES_BYTES: bool = false;
 
-    fn names(&self) -> &dyn Namespace {
-        self.disk.names()
-    }
-
-    fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
-        if path == Path::new(SEGMENT) {
-            assert_eq!(all(self.other.read_all()).len(), 6);
+    fn before(&self, request: &Request<'_>) {
+        if request.call == Call::Open && request.path() == Path::new(SEGMENT) {
+            assert_eq!(all(self.0.read_all()).len(), 6);
         }
-        self.disk.open(path, how)
-    }
-
-    fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
-        self.disk.drive(max_wait)
     }
 }
 
@@ -228,7 +213,7 @@ fn readers_of_one_path_in_two_backends_do_not_disturb_each_other() {
 
         for other in [unrelated, disk] {
             let other = view(Arc::new(other.after(Loss::Nothing)), ROOT.as_ref());
-            let interleaved = Interleaved { disk: shorter.after(Loss::Nothing), other };
+            let interleaved = Wrapped::new(Arc::new(shorter.after(Loss::Nothing)), Interleaved(other));
 
             assert_eq!(all(view(Arc::new(interleaved), ROOT.as_ref()).read_all()), expected(4));
         }

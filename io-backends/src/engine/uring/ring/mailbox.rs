@@ -15,7 +15,7 @@ use crate::os::activity::{count_ring_operation, count_ring_wake};
 use crate::sync::DiskId;
 use crate::sync::real::OnceLock;
 use crate::sync::unsimulated::{Condvar, Mutex, MutexGuard, Thread, current, park};
-use crate::ticket::{Completer, FollowUp, Receipt};
+use crate::ticket::{Completer, FollowUp};
 
 /// An operation and the sender of its result.
 pub(super) struct Queued {
@@ -39,8 +39,6 @@ pub(super) struct State<T> {
     queue: Vec<T>,
     /// The number of posted operations that have no result yet.
     pub(super) unfinished: usize,
-    /// The finished operations that [`Ring::drive`](super::Ring::drive) has not counted.
-    pub(super) finished: Vec<Receipt>,
     issuer: Waiting,
     is_closed: bool,
 }
@@ -58,13 +56,7 @@ enum Waiting {
 
 impl<T> Mailbox<T> {
     pub(super) fn new() -> io::Result<Self> {
-        let state = State {
-            queue: Vec::new(),
-            unfinished: 0,
-            finished: Vec::new(),
-            issuer: Waiting::No,
-            is_closed: false,
-        };
+        let state = State { queue: Vec::new(), unfinished: 0, issuer: Waiting::No, is_closed: false };
         Ok(Mailbox {
             state: Mutex::new(state),
             progress: Condvar::new(),
@@ -140,18 +132,8 @@ impl<T> Mailbox<T> {
 
     /// Delivers the result of a posted operation.
     pub(super) fn finish(&self, completer: Completer, done: Done) -> FollowUp {
-        let receipt = completer.receipt();
         let follow_up = completer.deliver(done);
-
-        let mut state = self.state.lock();
-        state.unfinished -= 1;
-        if state.finished.len() == state.finished.capacity() {
-            state.finished.retain(Receipt::is_alive);
-            let alive = state.finished.len();
-            state.finished.reserve(alive);
-        }
-        state.finished.push(receipt);
-        drop(state);
+        self.state.lock().unfinished -= 1;
 
         self.progress.notify_all();
         follow_up

@@ -213,19 +213,6 @@ fn an_operation_without_a_kernel_worker_runs_as_a_system_call() {
 }
 
 #[test]
-fn drive_counts_each_unclaimed_result_once() {
-    let Ok(ring) = Ring::new(8, false) else {
-        return crate::skip::skip("io_uring", "cannot create a ring");
-    };
-    let file = Arc::new(tempfile::tempfile().unwrap());
-    let [claimed, _unclaimed] = [0, 1].map(|at| ring.queue(write(&file, at, Bytes::from_static(b"x"))));
-
-    claimed.wait().result.unwrap();
-    assert_eq!(ring.drive(Duration::MAX), 1);
-    assert_eq!(ring.drive(Duration::MAX), 0);
-}
-
-#[test]
 fn a_blocked_destructor_delays_no_other_operation() {
     struct Buffer(mpsc::Sender<()>, mpsc::Receiver<()>);
 
