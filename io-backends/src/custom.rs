@@ -7,7 +7,7 @@
 //! |---|---|
 //! | Wrap another backend | [`Wrapper`], [`Wrapped`], [`Request`] |
 //! | Describe a file, which selects its appender | [`FileCaps`], [`AppendPlan`], [`Space`] |
-//! | Require aligned writes | [`Align`], [`aligned_bytes`], [`page_size`] |
+//! | Require aligned writes | [`Align`], [`aligned_bytes`] |
 //! | Complete an operation later | [`Completer`], [`SlotTable`] |
 //! | Map a file | [`MappedWords`], [`MappedRegion`], [`MapAccess`] |
 
@@ -16,7 +16,7 @@ pub use crate::append_plan::{AppendPlan, Space};
 pub use crate::backend::FileCaps;
 pub use crate::engine::slot_table::SlotTable;
 pub use crate::os::aligned_buf::aligned_bytes;
-pub use crate::os::mmap::{MapAccess, MappedRegion, MappedWords, page_size};
+pub use crate::os::mmap::{MapAccess, MappedRegion, MappedWords};
 pub use crate::ticket::Completer;
 pub use crate::wrapper::Wrapper;
 pub use crate::wrapper::backend::Wrapped;

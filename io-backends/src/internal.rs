@@ -2,6 +2,7 @@
 
 pub use crate::append::flush_mark::unflushed_from;
 pub use crate::backend::relief::{FreeSpace, Relief};
+pub use crate::engine::anchored::DirAnchor;
 #[cfg(all(loom, uring))]
 pub use crate::engine::uring::ring::mailbox::model::BareMailbox;
 pub use crate::file_limit::FileLimit;
@@ -10,6 +11,7 @@ pub use crate::group::group_size;
 pub use crate::os::bare_ring::{BareReads, bare_ring};
 pub use crate::os::create::creating_together;
 pub use crate::os::limits::descriptor_limit;
+pub use crate::os::mmap::page_size;
 #[cfg(loom)]
 pub use crate::os::writeback::model::CountedFile;
 pub use crate::slot_file::{SlotFile, Slots};

@@ -28,7 +28,7 @@
 //! | Select a backend | [`open`], [`BackendSpec`], [`Options`], [`SpecError`] |
 //! | Append and read | [`open_appender`], [`Appender`], [`Gather`], [`Marks`], [`SyncHandle`], [`send`] |
 //! | Read or write at any position | [`Backend::open`], [`OpenHow`], [`RawFile`], [`write_all`] |
-//! | List, rename, remove and lock | [`Namespace`], [`Entry`], [`Stat`], [`Held`], [`DirAnchor`] |
+//! | List, rename, remove and lock | [`Namespace`], [`Entry`], [`Stat`], [`Held`] |
 //! | Handle errors | [`IoError`], [`Verdict`] |
 //! | Work on many files at once | [`flush_all`], [`wait_all`], [`RawFile::start`], [`RawFile::start_read`], [`Ticket`] |
 //! | Write an engine or a wrapper | [`custom`], and the [guide](guides::custom_backends) |
@@ -82,7 +82,6 @@ pub use crate::{
     append::sendfile::send,
     append::{Appender, appender, open_appender},
     backend::{Backend, Entry, Kind, Namespace, OpenHow, RawFile, Stat, write_all},
-    engine::anchored::DirAnchor,
     engine::memory::MemoryBackend,
     engine::overlay::Overlay,
     engine::std_file::StdBackend,

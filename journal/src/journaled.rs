@@ -4,7 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, DirAnchor, Held, IoError, Verdict};
+use kseg_io_backends::internal::DirAnchor;
+use kseg_io_backends::{Backend, Held, IoError, Verdict};
 
 use crate::claim::{Claim, Claimed};
 use crate::closed::ClosedJournal;

@@ -18,7 +18,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use kseg_format::{Batch, BatchHeader, BatchMut, DecodeError, Expected, Found, Offset, Place};
-use kseg_io_backends::{Backend, DirAnchor, Held, Verdict};
+use kseg_io_backends::internal::DirAnchor;
+use kseg_io_backends::{Backend, Held, Verdict};
 
 use self::checkpoint::{Checkpoint, Claim};
 use self::cursor::{Cursor, Cursors};

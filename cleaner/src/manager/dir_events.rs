@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_io_backends::DirAnchor;
+use kseg_io_backends::internal::DirAnchor;
 use kseg_log::cleanup::Compaction;
 use kseg_log::{Log, TopicPartition};
 

@@ -77,8 +77,7 @@ impl DirAnchor {
     }
 
     /// Calls `spawn`, and runs the jobs that it passes to [`spawn_blocking`](crate::spawn_blocking) on the threads of this
-    /// directory's disk. Not part of the stable API.
-    #[doc(hidden)]
+    /// directory's disk.
     pub fn on_own_disk<T>(&self, spawn: impl FnOnce() -> T) -> T {
         match &self.anchor {
             Some(anchor) => anchor.disk().scope(spawn),
@@ -86,29 +85,25 @@ impl DirAnchor {
         }
     }
 
-    /// Returns the disk of the directory, or `None` if it has no real files. Not part of the stable API.
-    #[doc(hidden)]
+    /// Returns the disk of the directory, or `None` if it has no real files.
     pub fn disk(&self) -> Option<DiskId> {
         self.anchor.as_ref().map(|anchor| anchor.disk())
     }
 
-    /// Returns the relief from the deleted files that wait on the directory's disk. Not part of the stable API.
-    #[doc(hidden)]
+    /// Returns the relief from the deleted files that wait on the directory's disk.
     pub fn relief(&self) -> Relief {
         self.disk().map_or(Relief::NONE, Relief::of_disk)
     }
 
-    /// Works like [`wrap`](Self::wrap), and applies the [`relief`](Self::relief). Not part of the stable API.
-    #[doc(hidden)]
+    /// Works like [`wrap`](Self::wrap), and applies the [`relief`](Self::relief).
     pub fn wrap_relieved(&self, backend: Arc<dyn Backend>) -> Arc<dyn Backend> {
         self.relief().wrap(self.wrap(backend))
     }
 
-    /// Calls `create` for a directory that has no anchor yet, with the relief of the disk above it. Not part of the stable API.
+    /// Calls `create` for a directory that has no anchor yet, with the relief of the disk above it.
     ///
     /// # Errors
     /// Returns the last error of `create`.
-    #[doc(hidden)]
     pub fn create(
         names: &dyn Namespace,
         dir: &Path,

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, DirAnchor, Held, MemoryBackend, OpenHow, StdBackend, Verdict};
+use kseg_io_backends::internal::DirAnchor;
+use kseg_io_backends::{Backend, Held, MemoryBackend, OpenHow, StdBackend, Verdict};
 
 fn lock(backend: Arc<dyn Backend>, dir: &Path) -> (Arc<dyn Backend>, Box<dyn Held>) {
     let (anchor, held) = DirAnchor::lock(&backend, dir, |names| names.lock(&dir.join(".lock"))).unwrap();

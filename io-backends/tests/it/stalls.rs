@@ -7,7 +7,8 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kseg_io_backends::{Appender, Backend, DirAnchor, OpenHow, appender, flush_all, spawn_blocking};
+use kseg_io_backends::internal::DirAnchor;
+use kseg_io_backends::{Appender, Backend, OpenHow, appender, flush_all, spawn_blocking};
 
 use crate::fixtures::{self, pattern};
 use crate::tails::await_contents;

@@ -3,11 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_io_backends::custom::{Space, Wrapper, page_size};
-use kseg_io_backends::internal::WrappedFile;
-use kseg_io_backends::{
-    Align, Appender, Backend, FileCaps, MemoryBackend, Op, OpenHow, RawFile, Ticket, appender, open,
-};
+use kseg_io_backends::custom::{Space, Wrapper};
+use kseg_io_backends::internal::{WrappedFile, page_size};
+use kseg_io_backends::{Align, Appender, Backend, FileCaps, MemoryBackend, OpenHow, RawFile, appender, open};
 use loom::thread;
 
 use super::{BLOCK, append};

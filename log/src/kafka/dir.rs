@@ -63,7 +63,7 @@ use std::sync::Arc;
 use kseg_format::TopicPartition;
 use kseg_format::checkpoint::CheckpointError;
 use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
-use kseg_io_backends::DirAnchor;
+use kseg_io_backends::internal::DirAnchor;
 
 use self::checkpoints::{CheckpointedOffsets, Checkpoints};
 pub(crate) use self::compaction::paused;

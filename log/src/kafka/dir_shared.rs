@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use kseg_format::{Offset, TopicPartition};
-use kseg_io_backends::DirAnchor;
+use kseg_io_backends::internal::DirAnchor;
 
 use self::counters::Counters;
 use self::health::DirHealth;

@@ -16,8 +16,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use kseg_io_backends::internal::{FreeSpace, Relief};
-use kseg_io_backends::{Backend, DirAnchor};
+use kseg_io_backends::Backend;
+use kseg_io_backends::internal::{DirAnchor, FreeSpace, Relief};
 use kseg_segment::Segment;
 
 use crate::runtime::scheduler::{Scheduler, run_isolated};

@@ -7,8 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::DirAnchor;
-use kseg_io_backends::internal::{SerialTimers, Timers};
+use kseg_io_backends::internal::{DirAnchor, SerialTimers, Timers};
 use tracing::warn;
 
 use crate::runtime::clock::{Clock, ManualClock};

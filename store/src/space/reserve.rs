@@ -19,7 +19,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::metadata_files::{CleanShutdown, PartitionMetadata};
-use kseg_io_backends::{Backend, DirAnchor, IoError, Op, OpenHow, Verdict};
+use kseg_io_backends::internal::DirAnchor;
+use kseg_io_backends::{Backend, IoError, Op, OpenHow, Verdict};
 use kseg_log::directory::{DirKind, parse_dir_name};
 use kseg_log::internal::own_files;
 

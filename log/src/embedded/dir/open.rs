@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{TopicPartition, Uuid};
-use kseg_io_backends::{Backend, DirAnchor, Entry, Kind};
+use kseg_io_backends::internal::DirAnchor;
+use kseg_io_backends::{Backend, Entry, Kind};
 
 use super::DirStore;
 use super::repairer::Repairer;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{Offset, Timestamp, TopicPartition};
-use kseg_io_backends::DirAnchor;
+use kseg_io_backends::internal::DirAnchor;
 use tracing::warn;
 
 use super::{DirInner, LogDir};

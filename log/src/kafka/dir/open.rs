@@ -23,7 +23,8 @@ use std::sync::Arc;
 
 use kseg_format::TopicPartition;
 use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
-use kseg_io_backends::{Backend, DirAnchor, Held, IoError, Kind, Namespace};
+use kseg_io_backends::internal::DirAnchor;
+use kseg_io_backends::{Backend, Held, IoError, Kind, Namespace};
 use tracing::{info, warn};
 
 use super::checkpoints::Checkpoints;

@@ -52,7 +52,8 @@ use std::sync::Arc;
 use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::checkpoint::parse_epochs;
 use kseg_format::{Offset, TopicPartition};
-use kseg_io_backends::{Backend, DirAnchor, Held, Kind, OpenHow, Verdict};
+use kseg_io_backends::internal::DirAnchor;
+use kseg_io_backends::{Backend, Held, Kind, OpenHow, Verdict};
 use kseg_segment::FileKind;
 use tracing::info;
 

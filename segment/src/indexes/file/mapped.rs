@@ -4,7 +4,7 @@
 //! example on a full disk, works without a map.
 
 use kseg_index::internal::round_down;
-use kseg_io_backends::custom::page_size;
+use kseg_io_backends::internal::page_size;
 use kseg_io_backends::{MapAccess, MappedRegion, Op, OpenHow, Reserve, Verdict};
 
 use super::view::Kind;
