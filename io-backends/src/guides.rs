@@ -4,6 +4,9 @@
 #[doc = "[benches/examples/custom_backend.rs]: #file 'benches/examples/custom_backend.rs in the repository'"]
 #[doc = "[wrappers/counting.rs]: #file 'benches/examples/wrappers/counting.rs in the repository'"]
 #[doc = "[wrappers/scrambling.rs]: #file 'benches/examples/wrappers/scrambling.rs in the repository'"]
+#[doc = "[metered.rs]: #file 'io-backends/src/testing/metered.rs in the repository'"]
+#[doc = "[watched.rs]: #file 'io-backends/src/testing/watched.rs in the repository'"]
+#[doc = "[faulty.rs]: #file 'io-backends/src/testing/faulty.rs in the repository'"]
 #[doc = include_str!("../guides/custom-backends.md")]
 #[doc = "<style>.docblock a[href='#file'] { color: inherit; pointer-events: none } a[href='#file']::after { content: ' (' attr(title) ')' }</style>"]
 pub mod custom_backends {}

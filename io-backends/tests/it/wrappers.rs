@@ -125,7 +125,7 @@ impl Backend for Choosy {
 }
 
 #[test]
-fn the_default_check_refuses_only_a_directory_that_the_engine_does_not_support() {
+fn the_default_check_refuses_only_an_unsupported_directory() {
     let dir = tempfile::tempdir().unwrap();
     let check = |failure| Choosy(open("std").unwrap(), failure).check_dir(&dir.path().join("not/yet"));
 
