@@ -13,7 +13,6 @@
 
 pub(crate) mod probe;
 pub(crate) mod relief;
-pub(crate) mod relieved;
 
 use std::ffi::OsString;
 use std::fmt::Debug;

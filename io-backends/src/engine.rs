@@ -5,6 +5,7 @@ pub(crate) mod mapped;
 pub(crate) mod memory;
 pub(crate) mod overlay;
 pub(crate) mod probe_dir;
+mod relieved;
 pub(crate) mod slot_table;
 pub(crate) mod std_file;
 pub(crate) mod std_namespace;

@@ -105,7 +105,7 @@ impl Relief {
         Relief::of_disk(disk)
     }
 
-    pub(super) fn is_none(&self) -> bool {
+    pub(crate) fn is_none(&self) -> bool {
         self.0.is_none()
     }
 

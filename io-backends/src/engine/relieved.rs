@@ -6,8 +6,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::relief::Relief;
-use super::{Backend, OpenHow, RawFile};
+use crate::backend::relief::Relief;
+use crate::backend::{Backend, OpenHow, RawFile};
 use crate::error::IoError;
 use crate::op::{Done, Gather, Op, Through};
 use crate::ticket::Ticket;
