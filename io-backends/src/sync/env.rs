@@ -67,7 +67,7 @@ macro_rules! __note_drops {
         #[cfg(loom)]
         impl Drop for $handle {
             fn drop(&mut self) {
-                $crate::env::note_drop();
+                ::kseg_io_backends::internal::env::note_drop();
             }
         }
     )+};
