@@ -43,7 +43,7 @@ const LATENCY_MAX_MICROS: u64 = 100;
 const ADVANCE_MAX: Duration = Duration::from_secs(10_000 * 31_557_600);
 
 /// The result of a test or of a part of it.
-pub type TestResult = Result<(), Box<dyn std::error::Error>>;
+pub type TestResult = std::result::Result<(), Box<dyn std::error::Error>>;
 
 /// Runs `test` on a new machine for each seed.
 ///

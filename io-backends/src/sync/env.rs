@@ -57,7 +57,9 @@ pub use self::model::items::*;
 
 /// Works like [`spawn`] for work that can call the application's code, which a loom model lets other jobs preempt.
 #[cfg(not(loom))]
-pub use self::spawn as spawn_job;
+pub fn spawn_job<T: Send + 'static>(name: &str, work: impl FnOnce() -> T + Send + 'static) -> std::io::Result<JoinHandle<T>> {
+    spawn(name, work)
+}
 
 /// Makes the drop of these handles a step of a loom model. A type with a destructor calls [`note_drop`] there instead.
 #[doc(hidden)]
