@@ -38,7 +38,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The API is compared with earlier releases.
+          # The speed is compared with the latest release.
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
         with:

@@ -27,7 +27,6 @@ pub mod loom {}
 #[doc = "[remove_in_place]: #file 'log/src/kafka/dir/remove_in_place.rs in the repository'"]
 #[doc = "[repair#the-journal]: #file 'docs/repair.md in the repository'"]
 #[doc = "[replay]: #file 'log/src/embedded/dir/replay.rs in the repository'"]
-#[doc = "[upgrading]: #file 'docs/upgrading.md in the repository'"]
 #[doc = include_str!("../guides/recovery.md")]
 #[doc = "<style>.docblock a[href='#file'] { color: inherit; pointer-events: none } a[href='#file']::after { content: ' (' attr(title) ')' }</style>"]
 pub mod recovery {}

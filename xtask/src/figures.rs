@@ -8,14 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use crate::conformance::part_parser;
 use crate::{Outcome, page, rivals, shell, workspace};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Run only these parts, separated by commas
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
-    #[arg(value_parser = part_parser(parts().map(|(name, _)| *name)))]
+    #[arg(value_parser = clap::builder::PossibleValuesParser::new(parts().map(|(name, _)| *name)))]
     only: Vec<String>,
     /// Build the benchmarks, but do not run them
     #[arg(long, conflicts_with = "only")]

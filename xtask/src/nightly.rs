@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::process::Command;
 use std::time::Instant;
 
-use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::builder::PossibleValuesParser;
 
 use self::Schedule::{Always, Night};
 use crate::conformance::Selection;
@@ -30,7 +30,7 @@ pub(crate) struct Args {
     list: bool,
     /// Run only these parts, separated by commas
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
-    #[arg(value_parser = part_parser())]
+    #[arg(value_parser = PossibleValuesParser::new(PARTS.iter().map(|part| part.name)))]
     only: Vec<String>,
     /// Run the parts of every night, and those of this night of the week. The number is taken modulo 7
     #[arg(long, value_name = "N", conflicts_with = "only")]
@@ -342,26 +342,6 @@ const PARTS: &[Part] = &[
     Part { name: "mutants", schedule: Night(0), about: "mutation testing", run: mutants::run },
 ];
 
-/// Each name that `--only` still accepts, and the part that has its checks.
-const FORMER_NAMES: [(&str, &str); 6] = [
-    ("keys", "scale"),
-    ("missing-codec", "features"),
-    ("power", "tests"),
-    ("powerset", "features"),
-    ("rivals", "logs"),
-    ("stories", "scenarios"),
-];
-
-fn part_parser() -> impl TypedValueParser<Value = String> {
-    let current = PARTS.iter().map(|part| PossibleValue::new(part.name));
-    let former = FORMER_NAMES.map(|(name, _)| PossibleValue::new(name).hide(true));
-
-    PossibleValuesParser::new(current.chain(former)).map(|name| {
-        let renamed = FORMER_NAMES.iter().find(|(former, _)| *former == name);
-        renamed.map_or(name, |(_, current)| (*current).to_owned())
-    })
-}
-
 fn select(args: &Args) -> impl Iterator<Item = &'static Part> {
     PARTS.iter().filter(|part| match args.night {
         Some(night) => part.schedule == Always || part.schedule == Night(night % NIGHTS),
@@ -656,11 +636,6 @@ mod tests {
     fn both_kinds_of_store_get_other_seeds_in_each_run() {
         assert_eq!(store_seeds(5, 200), [5..205, 1_000_000_005..1_000_000_205]);
         assert_eq!(store_seeds(4_000_000_000, 200), [800..1000, 1_000_000_800..1_000_001_000]);
-    }
-
-    #[test]
-    fn a_former_name_selects_the_part_that_has_its_checks() {
-        assert_eq!(selected("--only power,powerset,missing-codec"), ["tests", "features"]);
     }
 
     #[test]

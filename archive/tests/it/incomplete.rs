@@ -6,12 +6,11 @@ use futures::executor::block_on;
 use kseg_archive::object_store::ObjectStoreExt;
 use kseg_io_backends::internal::env::{now, sleep};
 use kseg_store::Store;
-use serde_json::Value;
 
 use crate::fixture::{Fixture, PART_BYTES, assert_records, fill, partition, small_segments};
 use crate::isolation::{ends, first_id};
 use crate::link::Refusal;
-use crate::manifests::{contents, with_manifest};
+use crate::manifests::contents;
 use crate::records::assert_has;
 use crate::scratch::scratch;
 use crate::server::Client;
@@ -23,53 +22,6 @@ fn append(fixture: &Fixture, topics: &[&str], count: u64) {
 
 fn deny_first_topic(client: &Client) {
     client.state().link.refusal = Some(Refusal { method: "put", object: first_id(client), is_denied: true });
-}
-
-/// Removes the marks of gaps, as release 0.1.4 does when it reads a manifest.
-fn remove_marks(value: &mut Value) {
-    match value {
-        Value::Array(items) => items.iter_mut().for_each(remove_marks),
-        Value::Object(fields) => {
-            fields.retain(|key, _| !["left_out", "pending_end", "unreadable"].contains(&key.as_str()));
-            fields.values_mut().for_each(remove_marks);
-        }
-        _ => {}
-    }
-}
-
-#[test]
-fn a_partition_that_is_left_out_is_a_gap_for_earlier_releases() {
-    for case in ["denied", "unreadable", "unlisted"] {
-        let (fixture, client) = (Fixture::new(), Client::default());
-        let (dir, id) = (fixture.path("data"), fixture.path("data/bad-0/partition.metadata"));
-        append(&fixture, if case == "unlisted" { &["good"] } else { &["bad", "good"] }, 2);
-        client.archive().push(&dir).unwrap();
-
-        append(&fixture, &["bad", "good"], 2);
-        let saved = std::fs::read(&id).unwrap();
-        if case == "denied" {
-            deny_first_topic(&client);
-        } else {
-            std::fs::remove_file(&id).unwrap();
-            std::fs::create_dir(&id).unwrap();
-        }
-        client.archive().push(&dir).unwrap_err();
-
-        let mut stored = contents(&client);
-        remove_marks(&mut stored);
-        let archive = with_manifest(&client, &stored).archive();
-        assert_eq!(archive.verify(|_| {}).unwrap().problems.len(), 1, "{case}");
-        let report = archive.restore(fixture.path("partial")).unwrap();
-        assert!(!report.is_complete, "{case}");
-        assert_has(report.gaps, "bad");
-
-        if case != "denied" {
-            std::fs::remove_dir(&id).unwrap();
-            std::fs::write(&id, saved).unwrap();
-        }
-        archive.push(&dir).unwrap();
-        assert!(archive.restore(fixture.path("whole")).unwrap().is_complete, "{case}");
-    }
 }
 
 #[test]

@@ -31,7 +31,7 @@ mod scenario;
 
 use oracle::Oracle;
 
-use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::builder::PossibleValuesParser;
 use kseg_io_backends::BackendSpec;
 
 use crate::{Outcome, shell};
@@ -39,7 +39,7 @@ use crate::{Outcome, shell};
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Run only this scenario from xtask/kafka/scenarios
-    #[arg(long, alias = "story")]
+    #[arg(long)]
     scenario: Option<String>,
     /// Number of random scenarios
     #[arg(long, default_value_t = RANDOM)]
@@ -51,7 +51,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = CASES)]
     cases: u64,
     /// Run one live check. `tiered` and `clients` run only if named. `skipped-markers` is one step of `forward`
-    #[arg(long, value_parser = part_parser(live::PARTS.iter().copied()))]
+    #[arg(long, value_parser = PossibleValuesParser::new(live::PARTS.iter().copied()))]
     part: Option<String>,
     /// Lines per partition in the broker check, taken from /usr/share/doc (default: only text from this workspace)
     #[arg(long)]
@@ -65,14 +65,6 @@ pub(crate) struct Args {
     /// Run only the checks that need Java
     #[arg(long)]
     only_live: bool,
-}
-
-/// Returns a parser for the name of a part. It also accepts `stories`, the former name of `scenarios`.
-pub(crate) fn part_parser(
-    names: impl Iterator<Item = &'static str>,
-) -> impl TypedValueParser<Value = String> {
-    PossibleValuesParser::new(names.map(PossibleValue::new).chain([PossibleValue::new("stories").hide(true)]))
-        .map(|name| if name == "stories" { "scenarios".to_owned() } else { name })
 }
 
 /// The default number of random scenarios.

@@ -39,7 +39,7 @@ pub(super) fn check(workspace: &Workspace, found: &mut Vec<String>) -> Outcome {
     Ok(())
 }
 
-/// Checks that a crate with hidden items is required in its exact version. The check of compatibility does not see such items.
+/// Checks that a crate with hidden items is required in its exact version. Such items change in any release.
 pub(super) fn check_pins(workspace: &Workspace, texts: &[(&Path, String)], found: &mut Vec<String>) {
     let published = || workspace.packages.iter().filter(|package| workspace::is_published(package));
     for package in published() {
