@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
+use procfs_core::process::{LimitValue, Limits, Status};
+use procfs_core::{FromRead, LockType, Locks};
 use rustix::fs::{major, minor};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
@@ -71,26 +73,21 @@ impl Process {
 
     fn read(pid: u32) -> Process {
         let path = |name| format!("/proc/{pid}/{name}");
-        let [status, limits] =
-            ["status", "limits"].map(|name| fs::read_to_string(path(name)).unwrap_or_default());
-        // The last id on each line is the one used for file access.
-        let groups = numbers(&status, "Groups:").chain(numbers(&status, "Gid:").last()).collect();
+        let status = Status::from_file(path("status")).ok();
+        let limits = Limits::from_file(path("limits")).ok();
         Process {
             pid,
-            user: numbers(&status, "Uid:").last().map(|uid| (uid, groups)),
-            descriptor_limit: numbers(&limits, "Max open files").next().map(u64::from),
+            user: status.map(|status| (status.fuid, [status.groups, vec![status.fgid]].concat())),
+            descriptor_limit: limits.and_then(|limits| match limits.max_open_files.soft_limit {
+                LimitValue::Value(limit) => Some(limit),
+                LimitValue::Unlimited => None,
+            }),
             descriptors: fs::read_dir(path("fd")).ok().map(|entries| entries.count() as u64),
             mappings: File::open(path("maps"))
                 .ok()
                 .map(|file| BufReader::new(file).split(b'\n').map_while(Result::ok).count() as u64),
         }
     }
-}
-
-/// Returns the numbers that follow `label` on its line.
-fn numbers(text: &str, label: &str) -> impl Iterator<Item = u32> {
-    let line = text.lines().find_map(|line| line.strip_prefix(label)).unwrap_or_default();
-    line.split_whitespace().map_while(|word| word.parse().ok())
 }
 
 /// Returns whether a data directory is locked, even by a process that `/proc` does not show.
@@ -105,21 +102,23 @@ pub(super) fn is_locked(dir: &Path) -> bool {
 pub(crate) fn lock_holder(dir: &Path) -> Option<u32> {
     let path = dir.join(".lock").canonicalize().ok()?;
     let file = rustix::fs::stat(&path).ok()?;
-    let device = format!("{:02x}:{:02x}", major(file.st_dev), minor(file.st_dev));
+    let device = (major(file.st_dev), minor(file.st_dev));
     let has_open = |pid: &u32| {
         let mut descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
         descriptors.any(|entry| entry.path().read_link().is_ok_and(|target| target == path))
     };
+
     // Small reads can skip an entry if another lock is released between them.
-    let locks = BufReader::new(File::open("/proc/locks").ok()?);
+    let lines = BufReader::new(File::open("/proc/locks").ok()?).lines().map_while(Result::ok);
+    // An arrow marks a waiter, which `Locks` does not tell from a holder.
+    let held = lines.filter(|line| !line.contains("->"));
+    let locks = held.filter_map(|line| Locks::from_read(line.as_bytes()).ok()?.0.pop());
+
     // A `flock` lock does not conflict with the record locks of Kafka and kseg.
-    locks.lines().map_while(Result::ok).filter(|line| !line.contains(" FLOCK ")).find_map(|line| {
-        let mut words = line.split_whitespace().skip(4);
-        let (pid, (locked_device, inode)) = (words.next()?, words.next()?.rsplit_once(':')?);
-        match pid.parse() {
-            _ if inode.parse() != Ok(file.st_ino) => None,
+    locks.filter(|lock| lock.inode == file.st_ino && lock.lock_type != LockType::FLock).find_map(|lock| {
+        match lock.pid.map(u32::try_from) {
             // Btrfs and overlayfs list another device than `stat` returns.
-            Ok(pid @ 1..) => (locked_device == device || has_open(&pid)).then_some(pid),
+            Some(Ok(pid @ 1..)) => ((lock.devmaj, lock.devmin) == device || has_open(&pid)).then_some(pid),
             // An open file description lock, which kseg takes, has no process id.
             _ => {
                 let entries = fs::read_dir("/proc").ok()?.flatten();
