@@ -11,9 +11,10 @@ use clap::{ArgMatches, Args, Subcommand};
 use indicatif::ProgressBar;
 use kseg_archive::{Archive, ArchivedTopic, Contents, Gap, Progress};
 use kseg_format::{Offset, Timestamp};
+use serde_json::json;
 
 use crate::error::{Error, Result};
-use crate::json::Line;
+use crate::json::write_line;
 use crate::rows::{Cell, Rows};
 use crate::stderr::errln;
 use crate::ui::{self, Tone};
@@ -242,8 +243,7 @@ fn verify(archive: &Archive, json: bool) -> Result<bool> {
             other => return Err(other.clone().into()),
         };
         if json {
-            let mut line = Line::new(&mut out, "finding");
-            line.text("name", name).text("object", object).text("message", message).end();
+            write_line(&mut out, "finding", json!({"name": name, "object": object, "message": message}));
         } else {
             let (name, object, message) =
                 (ui::paint(Tone::Bad, name), ui::escape(object), ui::escape(message));
@@ -256,12 +256,13 @@ fn verify(archive: &Archive, json: bool) -> Result<bool> {
         );
     }
     if json {
-        Line::new(&mut out, "summary")
-            .flag("healthy", errors == 0)
-            .number("errors", errors)
-            .number("objects", objects)
-            .number("bytes", report.bytes)
-            .end();
+        let fields = json!({
+            "healthy": errors == 0,
+            "errors": errors,
+            "objects": objects,
+            "bytes": report.bytes,
+        });
+        write_line(&mut out, "summary", fields);
     } else {
         let verdict =
             if errors == 0 { ui::paint(Tone::Good, "healthy") } else { ui::paint(Tone::Bad, "damaged") };

@@ -4,9 +4,10 @@ use std::path::PathBuf;
 
 use kseg_store::Store;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::json;
 
 use crate::error::{Error, Result, describe_holder};
-use crate::json::Line;
+use crate::json::write_line;
 use crate::stderr::errln;
 use crate::target::Target;
 use crate::{read, ui};
@@ -73,12 +74,13 @@ pub(crate) fn run(args: &BackupArgs) -> Result<bool> {
     }
     let (topics, partitions, mut out) = (report.topics as u64, report.partitions as u64, Vec::new());
     if args.json {
-        Line::new(&mut out, "backup")
-            .number("topics", topics)
-            .number("partitions", partitions)
-            .number("total_bytes", report.total_bytes)
-            .number("copied_bytes", report.copied_bytes)
-            .end();
+        let fields = json!({
+            "topics": topics,
+            "partitions": partitions,
+            "total_bytes": report.total_bytes,
+            "copied_bytes": report.copied_bytes,
+        });
+        write_line(&mut out, "backup", fields);
     } else {
         out = format!(
             "backed up {} ({}, {}) to {}; copied {}\n",

@@ -10,10 +10,11 @@ use kseg_log::diagnostics::CutReason;
 use kseg_log::read::ReadWarning;
 use kseg_repair::{Plan, Step, StepKind};
 use kseg_segment::{FileKind, Suffix, file_name};
+use serde_json::json;
 
 use crate::data_dir::Access;
 use crate::error::Result;
-use crate::json::Line;
+use crate::json::write_line;
 use crate::stderr::errln;
 use crate::ui::{self, Tone};
 
@@ -81,14 +82,15 @@ impl Change {
             Kind::Missing | Kind::UnexplainedGap => "missing",
             Kind::Maintenance | Kind::Warning => return,
         };
-        Line::new(out, "change")
-            .text("kind", kind)
-            .text("path", &self.path.to_string_lossy())
-            .maybe("from", self.from.map(Offset::get))
-            .maybe("to", self.to.map(Offset::get))
-            .text("message", &self.message)
-            .flag("dry_run", access == Access::ReadOnly)
-            .end();
+        let fields = json!({
+            "kind": kind,
+            "path": self.path.to_string_lossy(),
+            "from": self.from.map(Offset::get),
+            "to": self.to.map(Offset::get),
+            "message": self.message,
+            "dry_run": access == Access::ReadOnly,
+        });
+        write_line(out, "change", fields);
     }
 }
 
@@ -203,13 +205,14 @@ pub(crate) fn print_steps(steps: &[Step], json: bool) -> Result<()> {
     for step in steps {
         let offsets = step.offsets.as_ref().map(|range| (range.start.get(), range.end.get() - 1));
         if json {
-            Line::new(&mut out, "step")
-                .text("kind", step.kind.as_str())
-                .text("path", &step.path.to_string_lossy())
-                .maybe("first_offset", offsets.map(|(first, _)| first))
-                .maybe("last_offset", offsets.map(|(_, last)| last))
-                .text("message", &step.message)
-                .end();
+            let fields = json!({
+                "kind": step.kind.as_str(),
+                "path": step.path.to_string_lossy(),
+                "first_offset": offsets.map(|(first, _)| first),
+                "last_offset": offsets.map(|(_, last)| last),
+                "message": step.message,
+            });
+            write_line(&mut out, "step", fields);
             continue;
         }
         let tone = match step.kind {

@@ -11,9 +11,10 @@ use clap::Args;
 use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_log::directory::DirKind;
+use serde_json::json;
 
 use crate::error::{Error, Result};
-use crate::json::Line;
+use crate::json::write_line;
 use crate::source::{Scan, SelectedLog};
 use crate::target::Target;
 use crate::ui::{self, Tone};
@@ -105,7 +106,7 @@ pub(crate) fn run(args: &DiffArgs) -> Result<bool> {
                 same &= !args.strict;
                 let mut out = Vec::new();
                 if args.json {
-                    Line::new(&mut out, "unpaired").text("path", &only.path().to_string_lossy()).end();
+                    write_line(&mut out, "unpaired", json!({"path": only.path().to_string_lossy()}));
                 } else {
                     out.extend(format!("{}: only on this side\n", ui::path(only.path())).bytes());
                 }
@@ -150,21 +151,26 @@ fn json(pair: [&SelectedLog; 2], status: Status, result: &Comparison) -> Vec<u8>
         Status::Different => "different",
         Status::NoOverlap => "no_overlap",
     };
-    let (mut out, difference) = (Vec::new(), result.difference.as_ref());
-    let mut line = Line::new(&mut out, "diff");
-    line.text("status", status)
-        .maybe("offset", difference.map(|difference| difference.offset.get()))
-        .maybe_text("field", difference.map(|difference| difference.field));
-    for (side, name) in ["a", "b"].into_iter().enumerate() {
-        line.text(name, &pair[side].path().to_string_lossy())
-            .number(&format!("{name}_start"), result.ranges[side].start.get())
-            .number(&format!("{name}_end"), result.ranges[side].end.get())
-            .maybe_text(&format!("{name}_has"), difference.map(|difference| &*difference.values[side]));
-    }
-    line.number("equal", result.equal)
-        .number("compacted", result.compacted)
-        .number("unchecked", result.unchecked)
-        .end();
+    let difference = result.difference.as_ref();
+    let fields = json!({
+        "status": status,
+        "offset": difference.map(|difference| difference.offset.get()),
+        "field": difference.map(|difference| difference.field),
+        "a": pair[0].path().to_string_lossy(),
+        "a_start": result.ranges[0].start.get(),
+        "a_end": result.ranges[0].end.get(),
+        "a_has": difference.map(|difference| &difference.values[0]),
+        "b": pair[1].path().to_string_lossy(),
+        "b_start": result.ranges[1].start.get(),
+        "b_end": result.ranges[1].end.get(),
+        "b_has": difference.map(|difference| &difference.values[1]),
+        "equal": result.equal,
+        "compacted": result.compacted,
+        "unchecked": result.unchecked,
+    });
+
+    let mut out = Vec::new();
+    write_line(&mut out, "diff", fields);
     out
 }
 

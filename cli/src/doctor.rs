@@ -186,7 +186,7 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
         }
     }
     report.rank();
-    ui::print_verdict(if args.json { report.json() } else { report.text(args.all) })?;
+    ui::print_verdict(if args.json { report.json() } else { report.text(args.all).into_bytes() })?;
     Ok(report.count(Severity::Error) == 0)
 }
 

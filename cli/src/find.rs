@@ -9,9 +9,10 @@ use kseg_format::{Offset, Record, Timestamp};
 use kseg_log::internal::inspect;
 use kseg_log::internal::inspect::LookupStep;
 use kseg_log::read::ReadWarning;
+use serde_json::json;
 
 use crate::error::{Error, Result};
-use crate::json::Line;
+use crate::json::write_line;
 use crate::memory;
 use crate::rows::{Cell, Rows};
 use crate::source::{Located, Scan, SelectedLog, Selection};
@@ -159,17 +160,18 @@ fn explain(args: &FindArgs, step: &LookupStep) -> Vec<u8> {
     let rejected = step.index_entry.is_some_and(|entry| entry.position != start);
     if args.selection.json {
         let mut out = Vec::new();
-        Line::new(&mut out, "lookup")
-            .text("file", &step.path.to_string_lossy())
-            .maybe("time_index_ts", step.time_entry.map(|(time, _)| time.get()))
-            .maybe("time_index_offset", step.time_entry.map(|(_, offset)| offset.get()))
-            .maybe("index_slot", step.index_entry.map(|entry| entry.slot))
-            .maybe("index_offset", step.index_entry.map(|entry| entry.offset.get()))
-            .maybe("index_pos", step.index_entry.map(|entry| entry.position))
-            .flag("index_rejected", rejected)
-            .number("scan_pos", start)
-            .number("bytes_scanned", bytes)
-            .end();
+        let fields = json!({
+            "file": step.path.to_string_lossy(),
+            "time_index_ts": step.time_entry.map(|(time, _)| time.get()),
+            "time_index_offset": step.time_entry.map(|(_, offset)| offset.get()),
+            "index_slot": step.index_entry.map(|entry| entry.slot),
+            "index_offset": step.index_entry.map(|entry| entry.offset.get()),
+            "index_pos": step.index_entry.map(|entry| entry.position),
+            "index_rejected": rejected,
+            "scan_pos": start,
+            "bytes_scanned": bytes,
+        });
+        write_line(&mut out, "lookup", fields);
         return out;
     }
     let none = || "no usable entry before the target".to_owned();

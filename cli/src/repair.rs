@@ -6,13 +6,14 @@ use std::sync::Arc;
 use clap::Args;
 use kseg_io_backends::StdBackend;
 use kseg_repair::{Plan, Repair, Severity, Step, StepKind, Verifier};
+use serde_json::json;
 
 use crate::changes::{print_plan, print_steps};
 use crate::config::{SourceArgs, newer_node};
 use crate::data_dir::offline_target;
 use crate::doctor::process::lock_holder;
 use crate::error::{Error, Result};
-use crate::json::Line;
+use crate::json::write_line;
 use crate::node::{Node, is_same};
 use crate::stderr::errln;
 use crate::target::{Target, parent};
@@ -105,12 +106,13 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
     }
     let mut out = Vec::new();
     if args.json {
-        Line::new(&mut out, "summary")
-            .flag("written", written)
-            .flag("healthy", healthy)
-            .number("lost_offsets", lost)
-            .number("aborted_transactions", of_kind(StepKind::Aborted).count() as u64)
-            .end();
+        let fields = json!({
+            "written": written,
+            "healthy": healthy,
+            "lost_offsets": lost,
+            "aborted_transactions": of_kind(StepKind::Aborted).count(),
+        });
+        write_line(&mut out, "summary", fields);
     } else {
         let unknown = of_kind(StepKind::Lost).any(|step| step.offsets.is_none());
         let lost = ui::count(lost, "offset") + if unknown { " or more" } else { "" };

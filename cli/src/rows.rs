@@ -4,9 +4,10 @@ use std::path::Path;
 
 use indicatif::ProgressBar;
 use kseg_format::{Offset, Timestamp};
+use serde::{Serialize, Serializer};
 
 use crate::error::Result;
-use crate::json::Line;
+use crate::json::{Bytes, Object, Raw, escape_unprintable, write_line};
 use crate::time;
 use crate::ui::{self, Table};
 
@@ -27,6 +28,21 @@ pub(crate) enum Cell<'a> {
     Offset(Option<Offset>),
     Time(Option<Timestamp>),
     Flag(bool),
+}
+
+impl Serialize for Cell<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+        match *self {
+            Cell::Text(text) => text.serialize(serializer),
+            Cell::Json(json) => Raw(escape_unprintable(json)).serialize(serializer),
+            Cell::File(path) => path.to_string_lossy().serialize(serializer),
+            Cell::Bytes(bytes) => bytes.map(Bytes::new).serialize(serializer),
+            Cell::Count(n) | Cell::Size(n) => n.serialize(serializer),
+            Cell::Offset(offset) => offset.map(Offset::get).serialize(serializer),
+            Cell::Time(time) => time.map(Timestamp::get).serialize(serializer),
+            Cell::Flag(flag) => flag.serialize(serializer),
+        }
+    }
 }
 
 /// A buffered writer of rows.
@@ -65,20 +81,7 @@ impl Rows {
     /// Adds a row. The names are JSON fields and, in upper case, headings. A new `kind` starts a new table.
     pub(crate) fn push(&mut self, kind: &'static str, cells: &[(&str, Cell<'_>)]) -> Result<()> {
         if let Some(out) = &mut self.json {
-            let mut line = Line::new(out, kind);
-            for &(name, cell) in cells {
-                match cell {
-                    Cell::Text(text) => line.text(name, text),
-                    Cell::Json(json) => line.json(name, json),
-                    Cell::File(path) => line.text(name, &path.to_string_lossy()),
-                    Cell::Bytes(bytes) => line.bytes(name, bytes),
-                    Cell::Count(n) | Cell::Size(n) => line.number(name, n),
-                    Cell::Offset(offset) => line.maybe(name, offset.map(Offset::get)),
-                    Cell::Time(time) => line.maybe(name, time.map(Timestamp::get)),
-                    Cell::Flag(flag) => line.flag(name, flag),
-                };
-            }
-            line.end();
+            write_line(out, kind, Object(cells.iter().copied()));
             return if out.len() < JSON_BYTES { Ok(()) } else { self.flush() };
         }
         if self.kind.replace(kind).is_some_and(|previous| previous != kind) {

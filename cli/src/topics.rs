@@ -12,11 +12,12 @@ use kseg_log::config::{ConfigOrigin, ConfigResolver, ConfigSources, ResolvedConf
 use kseg_log::directory::{Topic, TopicSurvey};
 use kseg_log::{LogConfig, LogDir, LogDirOptions};
 use kseg_store::TopicConfig;
+use serde_json::json;
 
 use crate::config::{KnownSources, SourceArgs, key_values};
 use crate::data_dir::{self, Access};
 use crate::error::{Error, Result};
-use crate::json::Line;
+use crate::json::write_line;
 use crate::losses;
 use crate::stderr::errln;
 use crate::target::Target;
@@ -263,8 +264,7 @@ fn list(dir: &Path, sources: &ConfigSources, json: bool) -> Result<bool> {
     let mut out = Vec::new();
     for (name, topic) in &found.topics {
         if json {
-            let mut line = Line::new(&mut out, "topic");
-            id(line.text("topic", name), topic).number("partitions", topic.partitions).end();
+            write_line(&mut out, "topic", json_fields(name, topic));
         } else {
             out.extend_from_slice(name.as_bytes());
             out.push(b'\n');
@@ -289,15 +289,14 @@ fn describe(dir: &Path, sources: &ConfigSources, topic: Option<&str>, all: bool,
         let settings = Settings::of(found, &resolver.topic(name), all);
         incomplete |= settings.incomplete;
         if json {
-            let mut line = Line::new(&mut out, "topic");
-            id(line.text("topic", name), found).number("partitions", found.partitions);
+            let mut fields = json_fields(name, found);
             for (key, value) in &settings.values {
-                line.maybe_text(&format!("config.{key}"), value.as_deref());
+                fields[format!("config.{key}")] = value.as_deref().into();
             }
             if settings.incomplete {
-                line.flag("config_unknown", true);
+                fields["config_unknown"] = true.into();
             }
-            line.end();
+            write_line(&mut out, "topic", fields);
         } else {
             let id = known_id(found).map_or_else(|| "unknown".to_owned(), |id| id.to_string());
             out.extend_from_slice(
@@ -318,11 +317,8 @@ fn known_id(topic: &Topic) -> Option<Uuid> {
     Some(topic.id).filter(|id| *id != Uuid::ZERO)
 }
 
-fn id<'l, 'o>(line: &'l mut Line<'o>, topic: &Topic) -> &'l mut Line<'o> {
-    match known_id(topic) {
-        Some(id) => line.text("id", &id.to_string()),
-        None => line.maybe("id", None::<i64>),
-    }
+fn json_fields(name: &str, topic: &Topic) -> serde_json::Value {
+    json!({"topic": name, "id": known_id(topic).map(|id| id.to_string()), "partitions": topic.partitions})
 }
 
 /// A topic's configuration, as it is shown.

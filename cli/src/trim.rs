@@ -8,12 +8,13 @@ use kseg_format::{Offset, Timestamp};
 use kseg_io_backends::internal::units::parse_duration;
 use kseg_log::runtime::{Clock, SystemClock};
 use kseg_repair::{Plan, StepKind, Trim};
+use serde_json::json;
 
 use crate::changes::print_plan;
 use crate::config::SourceArgs;
 use crate::data_dir::{Access, offline_target};
 use crate::error::{Error, Result};
-use crate::json::Line;
+use crate::json::write_line;
 use crate::limit::parse_limit;
 use crate::stderr::errln;
 use crate::target::{self, Partition};
@@ -111,15 +112,15 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
     }
     let (mut out, size) = (Vec::new(), ui::size(plan.freed_bytes()));
     if args.json {
-        let mut line = Line::new(&mut out, "summary");
-        line.flag("written", written).number("freed_bytes", plan.freed_bytes());
+        let mut fields = json!({"written": written, "freed_bytes": plan.freed_bytes()});
         if let Some(limit) = trim.before_time {
-            line.number("before_ts", limit.get()).text("before", &time::format(limit.get()));
+            fields["before_ts"] = limit.get().into();
+            fields["before"] = time::format(limit.get()).into();
         }
         if let Some(limit) = args.max_size {
-            line.number("max_bytes", limit);
+            fields["max_bytes"] = limit.into();
         }
-        line.end();
+        write_line(&mut out, "summary", fields);
     } else if written {
         out = format!("Freed {size}.\n").into();
     } else if plan.is_empty() && !plan.steps().is_empty() {

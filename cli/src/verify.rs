@@ -7,10 +7,11 @@ use std::path::Path;
 use kseg_io_backends::StdBackend;
 use kseg_log::config::ConfigSources;
 use kseg_repair::{Finding, Problem, Report, Severity, Verifier};
+use serde_json::json;
 
 use crate::config::newer_node;
 use crate::error::Result;
-use crate::json::Line;
+use crate::json::{concat, write_line};
 use crate::node::METADATA_FOLDER;
 use crate::target::{self, Target};
 use crate::targets::{PathArgs, Targets};
@@ -98,42 +99,39 @@ fn json(reports: &[(Target, Report)], total: &Report, targets: &Targets) -> Vec<
     let mut out = Vec::new();
     for (target, finding) in findings(reports) {
         let (bytes, offsets) = (finding.bytes.as_ref(), finding.offsets.as_ref());
-        let mut line = Line::new(&mut out, "finding");
-        if let Some(dir) = targets.label(target) {
-            line.text("dir", &dir);
-        }
-        line.text("level", finding.severity.as_str())
-            .text("code", finding.problem.code())
-            .text("name", finding.problem.name())
-            .text("path", &finding.path.to_string_lossy())
-            .maybe("pos", bytes.map(|bytes| bytes.start))
-            .maybe("end", bytes.map(|bytes| bytes.end))
-            .maybe("line", finding.line)
-            .maybe("first_offset", offsets.map(|offsets| offsets.start.get()))
-            .maybe("last_offset", offsets.map(|offsets| offsets.end.get() - 1))
-            .text("message", &finding.message)
-            .end();
+        let dir = targets.label(target).map(|dir| json!({"dir": dir}));
+        let fields = json!({
+            "level": finding.severity.as_str(),
+            "code": finding.problem.code(),
+            "name": finding.problem.name(),
+            "path": finding.path.to_string_lossy(),
+            "pos": bytes.map(|bytes| bytes.start),
+            "end": bytes.map(|bytes| bytes.end),
+            "line": finding.line,
+            "first_offset": offsets.map(|offsets| offsets.start.get()),
+            "last_offset": offsets.map(|offsets| offsets.end.get() - 1),
+            "message": finding.message,
+        });
+        write_line(&mut out, "finding", concat(dir, fields));
     }
     for (path, error) in &targets.unchecked {
-        Line::new(&mut out, "unchecked")
-            .text("dir", &path.to_string_lossy())
-            .text("reason", &error.to_string())
-            .end();
+        let fields = json!({"dir": path.to_string_lossy(), "reason": error.to_string()});
+        write_line(&mut out, "unchecked", fields);
     }
-    let mut line = Line::new(&mut out, "summary");
-    if targets.several {
-        line.number("checked", reports.len() as u64).number("unchecked", targets.unchecked.len() as u64);
-    }
-    line.flag("healthy", total.is_healthy() && targets.unchecked.is_empty())
-        .number("errors", total.errors)
-        .number("warnings", total.warnings)
-        .number("omitted", total.omitted)
-        .number("partitions", total.partitions)
-        .number("segments", total.segments)
-        .number("batches", total.batches)
-        .number("records", total.records)
-        .number("bytes", total.bytes)
-        .end();
+
+    let dirs = json!({"checked": reports.len(), "unchecked": targets.unchecked.len()});
+    let fields = json!({
+        "healthy": total.is_healthy() && targets.unchecked.is_empty(),
+        "errors": total.errors,
+        "warnings": total.warnings,
+        "omitted": total.omitted,
+        "partitions": total.partitions,
+        "segments": total.segments,
+        "batches": total.batches,
+        "records": total.records,
+        "bytes": total.bytes,
+    });
+    write_line(&mut out, "summary", concat(targets.several.then_some(dirs), fields));
     out
 }
 

@@ -14,10 +14,11 @@ use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::directory::CLUSTER_METADATA_TOPIC;
 use kseg_log::internal::files::OffsetCheckpoint;
 use kseg_store::internal::Directory;
+use serde_json::json;
 
 use super::UrlArg;
 use crate::error::{Error, Result};
-use crate::json::Line;
+use crate::json::write_line;
 use crate::limit::parse_limit;
 use crate::signal::StopSignal;
 use crate::stderr::errln;
@@ -193,13 +194,14 @@ impl Uploads {
         let (segments, removed) = (report.uploaded_segments as u64, report.removed_objects as u64);
         let mut out = Vec::new();
         if self.json {
-            Line::new(&mut out, "push")
-                .number("uploaded_segments", segments)
-                .number("uploaded_bytes", report.uploaded_bytes)
-                .number("removed_objects", removed)
-                .number("warnings", report.warnings.len() as u64)
-                .flag("has_errors", report.has_errors)
-                .end();
+            let fields = json!({
+                "uploaded_segments": segments,
+                "uploaded_bytes": report.uploaded_bytes,
+                "removed_objects": removed,
+                "warnings": report.warnings.len(),
+                "has_errors": report.has_errors,
+            });
+            write_line(&mut out, "push", fields);
         } else {
             out = format!(
                 "uploaded {} ({}) to {}; removed {}\n",

@@ -1,10 +1,11 @@
 //! `kseg archive remove` and `kseg archive expire`: delete a topic or the history from an archive.
 
 use kseg_archive::ArchivedTopic;
+use serde_json::json;
 
 use super::UrlArg;
 use crate::error::{Error, Result};
-use crate::json::Line;
+use crate::json::write_line;
 use crate::stderr::errln;
 use crate::{time, ui};
 
@@ -49,7 +50,7 @@ pub(super) struct ExpireArgs {
 fn conclude(kind: &str, (write, json): (bool, bool), bytes: u64, text: &str) -> Result<bool> {
     let mut out = Vec::new();
     if json {
-        Line::new(&mut out, kind).flag("written", write).number("bytes", bytes).end();
+        write_line(&mut out, kind, json!({"written": write, "bytes": bytes}));
     } else {
         let hint = if write { "" } else { "; nothing was changed, add --write to apply this" };
         out = format!("{text}{hint}\n").into_bytes();

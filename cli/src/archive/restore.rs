@@ -5,10 +5,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kseg_archive::Restore;
 use kseg_io_backends::internal::units::parse_duration;
+use serde_json::json;
 
 use super::UrlArg;
 use crate::error::{Error, Result, describe_holder};
-use crate::json::Line;
+use crate::json::write_line;
 use crate::stderr::errln;
 use crate::time::{self, TimeArg};
 use crate::ui;
@@ -99,13 +100,14 @@ pub(super) fn run(args: &RestoreArgs, json: bool) -> Result<bool> {
     let (topics, uploaded, mut out) =
         (report.topics.len() as u64, super::timestamp(report.uploaded).get(), Vec::new());
     if json {
-        Line::new(&mut out, "restore")
-            .number("topics", topics)
-            .number("bytes", report.bytes)
-            .maybe("until", args.until.as_ref().map(|until| until.time.get()))
-            .number("as_of", uploaded)
-            .flag("complete", report.is_complete)
-            .end();
+        let fields = json!({
+            "topics": topics,
+            "bytes": report.bytes,
+            "until": args.until.as_ref().map(|until| until.time.get()),
+            "as_of": uploaded,
+            "complete": report.is_complete,
+        });
+        write_line(&mut out, "restore", fields);
     } else {
         let (topics, dir, size) = (ui::count(topics, "topic"), ui::path(&args.dir), ui::size(report.bytes));
         let loss = if report.is_complete { "" } else { "; records are lost" };

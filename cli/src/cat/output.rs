@@ -4,20 +4,28 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use kseg_format::{BatchHeader, Offset, Record, Sequence, Timestamp};
+use kseg_format::{BatchHeader, Record, Timestamp};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
+use serde::Serialize;
 
 use super::CatArgs;
 use super::lossy::Lossy;
 use crate::error::{Error, Result};
-use crate::json::Line;
+use crate::json::{RecordFields, concat, write_line};
 use crate::memory;
 use crate::stderr::errln;
 use crate::target::Partition;
 use crate::ui::{self, Tone};
 
 const BUFFER_SIZE: usize = 64 * 1024;
+
+/// The first fields of a record's JSON line, if the output has several partitions.
+#[derive(Serialize)]
+struct Source<'a> {
+    topic: &'a str,
+    partition: Option<i32>,
+}
 
 pub(super) struct Output<'a> {
     args: &'a CatArgs,
@@ -59,18 +67,9 @@ impl<'a> Output<'a> {
 
         self.left -= 1;
         if self.args.json {
-            let mut line = Line::new(&mut self.lines, "record");
-            if let Some(partition) = partition {
-                line.text("topic", partition.topic()).maybe("partition", partition.number());
-            }
-            line.number("offset", record.offset().get())
-                .maybe("ts", record.timestamp().map(Timestamp::get))
-                .bytes("key", record.key())
-                .bytes("value", record.value())
-                .pairs("headers", record.headers().map(|header| (header.key, header.value)))
-                .maybe("seq", record.sequence().map(Sequence::get))
-                .maybe("batch", batch.base_offset().map(Offset::get))
-                .end();
+            let source =
+                partition.map(|partition| Source { topic: partition.topic(), partition: partition.number() });
+            write_line(&mut self.lines, "record", concat(source, RecordFields::new(batch, record)));
         } else {
             self.warn_if_lossy(partition, record)?;
             self.text(partition, record)?;

@@ -7,12 +7,13 @@ use kseg_cleaner::Round;
 use kseg_cleaner::diagnostics::{RoundReport, Status};
 use kseg_format::Offset;
 use kseg_log::TopicPartition;
+use serde_json::json;
 
 use super::{CleanCommand, Mode};
 use crate::changes::Change;
 use crate::data_dir::Access;
 use crate::error::{Error, Result};
-use crate::json::Line;
+use crate::json::write_line;
 use crate::stderr::errln;
 
 /// Buffered output. A dry run also buffers its messages, because it starts over if the files change under it.
@@ -64,15 +65,14 @@ impl Output {
     pub(super) fn status(&mut self, status: &Status, next: &str) {
         let sections = status.sections;
         if self.json {
-            let mut line = Line::new(&mut self.data, "clean-status");
-            line.text("partition", &status.partition.to_string()).text("next", next);
+            let mut fields = json!({"partition": status.partition.to_string(), "next": next});
             if let Some(s) = sections {
-                line.number("first_dirty", s.first_dirty.offset.get())
-                    .number("first_uncleanable", s.first_uncleanable_offset.get())
-                    .number("clean_bytes", s.clean_bytes)
-                    .number("cleanable_bytes", s.cleanable_bytes);
+                fields["first_dirty"] = s.first_dirty.offset.get().into();
+                fields["first_uncleanable"] = s.first_uncleanable_offset.get().into();
+                fields["clean_bytes"] = s.clean_bytes.into();
+                fields["cleanable_bytes"] = s.cleanable_bytes.into();
             }
-            line.end();
+            write_line(&mut self.data, "clean-status", fields);
             return;
         }
         let text = sections.map_or_else(String::new, |s| {
@@ -98,10 +98,8 @@ impl Output {
         if self.mode == Mode::Run {
             self.message(format!("{partition}: {reason}"));
         } else if self.json {
-            Line::new(&mut self.data, "clean-plan")
-                .text("partition", &partition.to_string())
-                .text("next", reason)
-                .end();
+            let fields = json!({"partition": partition.to_string(), "next": reason});
+            write_line(&mut self.data, "clean-plan", fields);
         } else {
             self.line(format_args!("{partition}: {reason}"));
         }
@@ -112,19 +110,21 @@ impl Output {
         let (log, stats, run) = (partition.to_string(), &round.stats, self.mode == Mode::Run);
         let (first_dirty, end) = (first.get(), round.end.unwrap_or(first).get());
         if self.json {
-            let mut line = Line::new(&mut self.data, if run { "clean-round" } else { "clean-plan" });
-            line.text("partition", &log)
-                .number("from", first_dirty)
-                .number("to", end)
-                .number("bytes_read", stats.bytes_read)
-                .number("bytes_written", stats.bytes_written)
-                .number("records_read", stats.records_read)
-                .number("records_written", stats.records_written);
+            let mut fields = json!({
+                "partition": log,
+                "from": first_dirty,
+                "to": end,
+                "bytes_read": stats.bytes_read,
+                "bytes_written": stats.bytes_written,
+                "records_read": stats.records_read,
+                "records_written": stats.records_written,
+            });
             if run {
-                line.number("invalid_records", stats.invalid_records).end()
+                fields["invalid_records"] = stats.invalid_records.into();
             } else {
-                line.flag("last_round", !more).end()
+                fields["last_round"] = (!more).into();
             }
+            write_line(&mut self.data, if run { "clean-round" } else { "clean-plan" }, fields);
         } else if run {
             self.line(RoundReport { thread: 0, log: &log, first_dirty, end, stats }.to_string().trim_start());
         } else {

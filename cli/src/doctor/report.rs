@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use kseg_repair::Problem;
 use serde_json::json;
 
+use crate::json::write_line;
 use crate::ui::{self, Tone};
 
 /// The number of findings of one kind that the text output shows by default.
@@ -303,19 +304,22 @@ impl Report {
         self.findings.sort_by_key(|finding| (finding.severity, finding.kind, Reverse(finding.bytes)));
     }
 
-    pub(super) fn json(&self) -> String {
-        let findings = self.findings.iter().zip(1_u64..).map(|(finding, rank)| {
-            let next = finding.next.iter().map(|(action, command)| json!({"action": action, "command": command}));
-            json!({
-                "type": "finding", "v": 1, "rank": rank, "severity": finding.severity.style().0,
+    pub(super) fn json(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        for (finding, rank) in self.findings.iter().zip(1_u64..) {
+            let next =
+                finding.next.iter().map(|(action, command)| json!({"action": action, "command": command}));
+            let fields = json!({
+                "rank": rank, "severity": finding.severity.style().0,
                 "name": finding.kind.name(), "path": finding.path.to_string_lossy(), "message": finding.message,
                 "bytes": finding.bytes, "evidence": finding.evidence, "next": next.collect::<Vec<_>>(),
-            })
-        });
-        let notes = self
-            .notes
-            .iter()
-            .map(|(name, text)| json!({"type": "note", "v": 1, "name": name, "message": text}));
+            });
+            write_line(&mut out, "finding", fields);
+        }
+        for (name, text) in &self.notes {
+            write_line(&mut out, "note", json!({"name": name, "message": text}));
+        }
+
         let skipped = self.notes.iter().filter(|(name, _)| SKIPPED.contains(name));
         let not_checked: Vec<_> = self
             .unchecked
@@ -324,12 +328,13 @@ impl Report {
             .map(|(name, text)| json!({"name": name, "message": text}))
             .collect();
         let summary = json!({
-            "type": "summary", "v": 1, "errors": self.count(Severity::Error),
+            "errors": self.count(Severity::Error),
             "warnings": self.count(Severity::Warning), "advice": self.count(Severity::Advice),
             "partitions": self.partitions, "log_bytes": self.log_bytes, "verified_bytes": self.verified_bytes,
             "not_checked": not_checked, "scope": self.scope(),
         });
-        findings.chain(notes).chain([summary]).map(|line| line.to_string() + "\n").collect()
+        write_line(&mut out, "summary", summary);
+        out
     }
 
     pub(super) fn text(&self, all: bool) -> String {

@@ -4,6 +4,7 @@
 //! to a damaged batch are printed but not compared with it. Entries after a truncated end of the `.log` file are
 //! errors.
 
+mod json_fields;
 mod metadata;
 mod report;
 mod segment;

@@ -12,10 +12,13 @@ use kseg_format::{
 };
 use kseg_repair::internal::single_file;
 use kseg_repair::{Finding, Problem, Severity};
+use serde::Serialize;
+use serde_json::json;
 
+use super::json_fields::{BatchFields, ControlFields, DecodedFields, InFile};
 use crate::compat::Json;
 use crate::error::{Error, InvalidData, Result, undecoded};
-use crate::json::Line;
+use crate::json::{Bytes, Object, RecordFields, concat, write_line};
 use crate::memory;
 use crate::stderr::errln;
 use crate::time;
@@ -72,6 +75,12 @@ impl Report {
         sent.map_err(Error::output)
     }
 
+    /// Writes a line that starts with the path of the current file.
+    fn json_line(&mut self, kind: &str, path: &Path, fields: impl Serialize) -> Result<()> {
+        write_line(&mut self.lines, kind, InFile { file: &path.to_string_lossy(), fields });
+        self.sent_if_many()
+    }
+
     fn sent_if_many(&mut self) -> Result<()> {
         if self.lines.len() < LINES_SIZE { Ok(()) } else { self.send() }
     }
@@ -103,11 +112,8 @@ impl Report {
         self.findings_before(u64::MAX, None)?;
         let (count, problems) = (self.count, self.problems - self.earlier_problems);
         if self.json {
-            Line::new(&mut self.lines, "file")
-                .text("path", &path.to_string_lossy())
-                .number(what, count)
-                .number("problems", problems)
-                .end();
+            let fields = json!({"path": path.to_string_lossy(), what: count, "problems": problems});
+            write_line(&mut self.lines, "file", fields);
             return self.sent_if_many();
         }
         let problems = if problems == 0 { "no problems".to_owned() } else { format!("problems: {problems}") };
@@ -123,29 +129,28 @@ impl Report {
             TimestampType::CreateTime => "create",
         });
         if self.json {
-            Line::new(&mut self.lines, "batch")
-                .text("file", &path.to_string_lossy())
-                .number("pos", position)
-                .maybe("base", batch.base_offset().map(Offset::get))
-                .number("last", batch.last_offset().get())
-                .maybe("count", batch.records_count())
-                .number("size", batch.size() as u64)
-                .number("magic", magic(batch))
-                .text("codec", &codec)
-                .text("ts_type", kind.unwrap_or("none"))
-                .maybe("max_ts", batch.max_timestamp().map(Timestamp::get))
-                .maybe("pid", batch.producer_id().map(ProducerId::get))
-                .maybe("epoch", batch.producer_epoch().map(ProducerEpoch::get))
-                .maybe("base_seq", batch.base_sequence().map(Sequence::get))
-                .maybe("last_seq", batch.last_sequence().map(Sequence::get))
-                .maybe("leader_epoch", batch.leader_epoch().map(LeaderEpoch::get))
-                .flag("txn", batch.is_transactional())
-                .flag("control", batch.is_control())
-                .maybe("delete_horizon", batch.delete_horizon().map(Timestamp::get))
-                .number("crc", batch.crc())
-                .flag("crc_ok", valid)
-                .end();
-            return self.sent_if_many();
+            let fields = BatchFields {
+                pos: position,
+                base: batch.base_offset().map(Offset::get),
+                last: batch.last_offset().get(),
+                count: batch.records_count(),
+                size: batch.size(),
+                magic: magic(batch),
+                codec: &codec,
+                ts_type: kind.unwrap_or("none"),
+                max_ts: batch.max_timestamp().map(Timestamp::get),
+                pid: batch.producer_id().map(ProducerId::get),
+                epoch: batch.producer_epoch().map(ProducerEpoch::get),
+                base_seq: batch.base_sequence().map(Sequence::get),
+                last_seq: batch.last_sequence().map(Sequence::get),
+                leader_epoch: batch.leader_epoch().map(LeaderEpoch::get),
+                txn: batch.is_transactional(),
+                control: batch.is_control(),
+                delete_horizon: batch.delete_horizon().map(Timestamp::get),
+                crc: batch.crc(),
+                crc_ok: valid,
+            };
+            return self.json_line("batch", path, fields);
         }
         let mut line = String::from("  ");
         match batch.base_offset() {
@@ -188,41 +193,21 @@ impl Report {
         let decoded = topic.map(|topic| topic.decode(record.key(), record.value()));
         if self.json {
             if let Some(kind) = control_type(batch, record) {
-                let epoch = coordinator_epoch(kind, record);
-                Line::new(&mut self.lines, "control")
-                    .text("file", &path.to_string_lossy())
-                    .number("offset", record.offset().get())
-                    .maybe("ts", record.timestamp().map(Timestamp::get))
-                    .text("control", kind.name())
-                    .number("control_type", kind.get())
-                    .maybe("coordinator_epoch", epoch)
-                    .maybe("pid", batch.producer_id().map(ProducerId::get))
-                    .maybe("epoch", batch.producer_epoch().map(ProducerEpoch::get))
-                    .bytes("key", record.key())
-                    .bytes("value", record.value())
-                    .end();
-                return self.sent_if_many();
+                let fields = ControlFields {
+                    offset: record.offset().get(),
+                    ts: record.timestamp().map(Timestamp::get),
+                    control: kind.name(),
+                    control_type: kind.get(),
+                    coordinator_epoch: coordinator_epoch(kind, record),
+                    pid: batch.producer_id().map(ProducerId::get),
+                    epoch: batch.producer_epoch().map(ProducerEpoch::get),
+                    key: record.key().map(Bytes::new),
+                    value: record.value().map(Bytes::new),
+                };
+                return self.json_line("control", path, fields);
             }
-            let mut line = Line::new(&mut self.lines, "record");
-            line.text("file", &path.to_string_lossy())
-                .number("offset", record.offset().get())
-                .maybe("ts", record.timestamp().map(Timestamp::get))
-                .bytes("key", record.key())
-                .bytes("value", record.value())
-                .pairs("headers", record.headers().map(|header| (header.key, header.value)))
-                .maybe("seq", record.sequence().map(Sequence::get))
-                .maybe("batch", batch.base_offset().map(Offset::get));
-            match decoded {
-                Some(Ok(InternalRecord { name, version, key, value, .. })) => {
-                    line.text("record_type", name).maybe("record_version", version);
-                    // These fields are already JSON, and they end the line.
-                    let (key, value) = (Json(&key), Json(&value));
-                    let _ = writeln!(self.lines, r#","decoded_key":{key},"decoded_value":{value}}}"#);
-                }
-                Some(Err(error)) => line.text("decode_error", &error.to_string()).end(),
-                None => line.end(),
-            }
-            return self.sent_if_many();
+            let fields = concat(RecordFields::new(batch, record), decoded.as_ref().map(DecodedFields::new));
+            return self.json_line("record", path, fields);
         }
         let mut line = format!("    @{}", record.offset());
         if let Some(timestamp) = record.timestamp() {
@@ -260,18 +245,13 @@ impl Report {
     pub(super) fn entry(&mut self, kind: &str, path: &Path, fields: &[Field<'_>]) -> Result<()> {
         self.count += 1;
         if self.json {
-            let mut line = Line::new(&mut self.lines, kind);
-            line.text("file", &path.to_string_lossy());
-            for field in fields {
-                match *field {
-                    Field::Number(name, value) => line.number(name, value),
-                    Field::Maybe(name, value) => line.maybe(name, value),
-                    Field::Time(ms) => line.maybe("ts", ms),
-                    Field::Text(name, text) => line.maybe_text(name, text),
-                };
-            }
-            line.end();
-            return self.sent_if_many();
+            let fields = fields.iter().map(|field| match *field {
+                Field::Number(name, value) => (name, json!(value)),
+                Field::Maybe(name, value) => (name, json!(value)),
+                Field::Time(ms) => ("ts", json!(ms)),
+                Field::Text(name, text) => (name, json!(text)),
+            });
+            return self.json_line(kind, path, Object(fields));
         }
         let mut line = String::from(" ");
         for field in fields {
@@ -326,16 +306,18 @@ impl Report {
         self.problems += u64::from(!is_info(finding));
         if self.json {
             let (expected, found) = expected_and_found(message);
-            Line::new(&mut self.lines, "finding")
-                .text("level", level)
-                .text("code", code)
-                .text("name", name)
-                .text("path", &finding.path.to_string_lossy())
-                .number(if finding.line.is_some() { "line" } else { "pos" }, place(finding))
-                .maybe("offset", offset)
-                .text("expected", &expected)
-                .text("found", found)
-                .end();
+            let unit = if finding.line.is_some() { "line" } else { "pos" };
+            let fields = json!({
+                "level": level,
+                "code": code,
+                "name": name,
+                "path": finding.path.to_string_lossy(),
+                unit: place(finding),
+                "offset": offset,
+                "expected": expected,
+                "found": found,
+            });
+            write_line(&mut self.lines, "finding", fields);
             return self.sent_if_many();
         }
         let (path, position, line) = (finding.path.clone(), Some(place(finding)), finding.line);

@@ -5,10 +5,11 @@ use std::ops::Range;
 use std::path::Path;
 
 use kseg_format::Offset;
+use serde_json::json;
 
 use super::roster::GroupType;
 use crate::error::Result;
-use crate::json::Line;
+use crate::json::write_line;
 use crate::stderr::errln;
 use crate::time;
 use crate::ui::{self, Table, Tone};
@@ -66,39 +67,34 @@ fn group_note(group_type: GroupType) -> &'static str {
 
 fn print_group_json(group: &str, group_type: GroupType) -> Result<()> {
     let mut line = Vec::new();
-    Line::new(&mut line, "group")
-        .text("group", group)
-        .text("group_type", group_type.name())
-        .text("note", group_note(group_type))
-        .end();
+    let fields = json!({"group": group, "group_type": group_type.name(), "note": group_note(group_type)});
+    write_line(&mut line, "group", fields);
     ui::print(line)
 }
 
 /// Prints the JSON line for a folder that has records of an unknown type, the first at offset `from`.
 pub(super) fn print_skipped_json(folder: &Path, from: Offset) -> Result<()> {
     let mut line = Vec::new();
-    Line::new(&mut line, "skipped_records")
-        .text("path", &folder.to_string_lossy())
-        .number("from", from.get())
-        .end();
+    write_line(&mut line, "skipped_records", json!({"path": folder.to_string_lossy(), "from": from.get()}));
     ui::print(line)
 }
 
 impl Row<'_> {
     fn print_json(&self) -> Result<()> {
         let mut line = Vec::new();
-        Line::new(&mut line, "group_offset")
-            .text("group", self.group)
-            .text("topic", self.topic)
-            .number("partition", self.partition)
-            .maybe("committed", self.committed)
-            .maybe("end", self.end)
-            .maybe("lag", self.lag)
-            .maybe("ts", self.timestamp)
-            .maybe("pending", self.pending)
-            .maybe_text("metadata", self.metadata)
-            .maybe_text("note", self.note)
-            .end();
+        let fields = json!({
+            "group": self.group,
+            "topic": self.topic,
+            "partition": self.partition,
+            "committed": self.committed,
+            "end": self.end,
+            "lag": self.lag,
+            "ts": self.timestamp,
+            "pending": self.pending,
+            "metadata": self.metadata,
+            "note": self.note,
+        });
+        write_line(&mut line, "group_offset", fields);
         ui::print(line)
     }
 
