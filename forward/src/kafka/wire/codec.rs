@@ -1,4 +1,7 @@
 //! The primitive types of Kafka's protocol.
+//!
+//! The crate `kafka-protocol` cannot replace them yet. Its version 0.18 allocates any array length that a reply states, so one
+//! wrong byte aborts the process. Version 0.19 checks the length, but needs Rust 1.89.
 
 use std::io;
 
