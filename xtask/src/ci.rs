@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use crate::conformance::Selection;
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{
-    Outcome, backends, conformance, crash, fuzz, loom, portable, release, rivals, s3, shell, tidy, workspace,
+    Outcome, backends, conformance, crash, fuzz, loom, portable, release, rivals, s3, shell, tidy, upgrade,
+    workspace,
 };
 
 #[derive(clap::Args)]
@@ -63,6 +64,11 @@ const STEPS: &[Step] = &[
         name: "readme",
         about: "each library's README examples run twice, with only that crate",
         run: |c| release::readme::run_in_workspace(&c.workspace),
+    },
+    Step {
+        name: "upgrade",
+        about: "the latest release's programs run after the changelogs' upgrade steps",
+        run: |c| upgrade::check(&c.workspace),
     },
     Step { name: "clippy", about: "clippy, warnings denied, all targets and features", run: clippy },
     Step { name: "s3", about: "the archive on SeaweedFS", run: |_| s3::check() },

@@ -6,7 +6,7 @@
 mod faults;
 mod mutation;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::Outcome;
@@ -57,12 +57,16 @@ pub(crate) fn models(
 
 /// Runs the models of the example crate in a debug build, with the default limits, and tests its tokio server.
 pub(crate) fn example(workspace: &Workspace) -> Outcome {
-    let folder = workspace::root().join("examples/loom");
+    example_in(workspace, &workspace::root().join("examples/loom"))
+}
+
+/// Works like [`example`] for the copy of that crate in `folder`.
+pub(crate) fn example_in(workspace: &Workspace, folder: &Path) -> Outcome {
     // Use the workspace's dependency versions. Git ignores the copy.
     std::fs::copy(workspace::root().join("Cargo.lock"), folder.join("Cargo.lock"))
         .map_err(|e| format!("copying Cargo.lock to {}: {e}", folder.display()))?;
     let mut cargo = cargo_test(workspace);
-    shell::run(cargo.current_dir(&folder).env_remove("LOOM_MAX_PREEMPTIONS"))?;
+    shell::run(cargo.current_dir(folder).env_remove("LOOM_MAX_PREEMPTIONS"))?;
 
     let mut server = shell::cargo(["test", "--test", "server"]);
     shell::run(

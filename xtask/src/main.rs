@@ -34,6 +34,7 @@ mod test_program;
 #[cfg(test)]
 mod test_sample;
 mod tidy;
+mod upgrade;
 mod workspace;
 
 use std::process::ExitCode;

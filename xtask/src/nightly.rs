@@ -20,7 +20,7 @@ use crate::test_program::TestProgram;
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{
     Outcome, backends, ci, conformance, crash, fuzz, loom, portable, power_cut, release, rivals, shell,
-    speed, workspace,
+    speed, upgrade, workspace,
 };
 
 #[derive(clap::Args)]
@@ -195,6 +195,12 @@ const PARTS: &[Part] = &[
         schedule: Night(2),
         about: "kcat and Kafka's Java client on examples/broker, across a kill",
         run: |o| ci::example(&o.workspace, "broker"),
+    },
+    Part {
+        name: "upgrade",
+        schedule: Night(2),
+        about: "the latest release's examples for loom, Raft, a broker and forwarding, after the upgrade steps",
+        run: |o| upgrade::check_large_examples(&o.workspace),
     },
     Part {
         name: "scenarios",

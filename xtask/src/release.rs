@@ -1,5 +1,6 @@
 //! `cargo xtask release --dry-run`: tests the packages as their users would. Nothing is published.
 
+pub(crate) mod debug_build;
 pub(crate) mod readme;
 mod staging;
 
@@ -108,7 +109,7 @@ fn install_and_run(staging: &Staging, folder: &str, source: &[&str]) -> Outcome 
 }
 
 /// Writes a file, creating its parent directories.
-fn write(path: &Path, text: &str) -> Outcome {
+pub(crate) fn write(path: &Path, text: &str) -> Outcome {
     path.parent()
         .map_or(Ok(()), std::fs::create_dir_all)
         .and_then(|()| std::fs::write(path, text))

@@ -3,8 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use cargo_metadata::Message;
-
+use super::debug_build::DebugBuild;
 use super::staging::Staging;
 use super::{published, write};
 use crate::workspace::{self, LIBRARIES, Workspace};
@@ -56,32 +55,29 @@ impl Example {
     }
 
     fn run_twice(&self, program: &Path, root: &Path) -> Outcome {
-        let Example { name, expected_output } = self;
-        let dir = root.join(name);
-        let logs = dir.join("kafka-logs");
-        std::fs::create_dir(&logs).map_err(|e| format!("{}: {e}", logs.display()))?;
-        shell::output(shell::command("cp").args(["-RL", KAFKA_PARTITION]).arg(logs.join("orders-0")))?;
-
-        let run = || shell::output(Command::new(program).current_dir(&dir));
-        run()?;
-        let output = run()?;
-        if !output.contains(expected_output) {
-            return Err(format!(
-                "{name}: expected {expected_output:?} from the second run, found {output:?}"
-            ));
-        }
-
-        println!("{name}: ok");
-        Ok(())
+        run_twice(&self.name, &mut Command::new(program), &root.join(&self.name), self.expected_output)
     }
+}
+
+/// Runs `program` twice in `dir`, and checks that the second run prints `expected`.
+pub(crate) fn run_twice(name: &str, program: &mut Command, dir: &Path, expected: &str) -> Outcome {
+    let logs = dir.join("kafka-logs");
+    std::fs::create_dir_all(&logs).map_err(|e| format!("{}: {e}", logs.display()))?;
+    shell::output(shell::command("cp").args(["-RL", KAFKA_PARTITION]).arg(logs.join("orders-0")))?;
+
+    shell::output(program.current_dir(dir))?;
+    let output = shell::output(program)?;
+    if !output.contains(expected) {
+        return Err(format!("{name}: expected {expected:?} from the second run, found {output:?}"));
+    }
+
+    println!("{name}: ok");
+    Ok(())
 }
 
 /// Runs the libraries' examples against the build of the workspace's tests. Each gets only its own crate as `--extern`.
 pub(crate) fn run_in_workspace(workspace: &Workspace) -> Outcome {
-    // With `--examples`, Cargo selects the same features as for the tests.
-    let mut cargo = shell::cargo(["build", "--workspace", "--lib", "--examples"]);
-    let built = shell::output(cargo.args(["--message-format", "json-render-diagnostics"]))?;
-    let dependencies = format!("dependency={}", workspace.target.join("debug/deps").display());
+    let build = DebugBuild::for_tests(workspace)?;
     let root = tempfile::tempdir().map_err(|e| format!("temporary directory: {e}"))?;
     let program = root.path().join("example");
 
@@ -89,20 +85,9 @@ pub(crate) fn run_in_workspace(workspace: &Workspace) -> Outcome {
         published(workspace).filter(|p| LIBRARIES.contains(&p.name.as_str()) && p.name.as_str() != FORWARD)
     {
         let library = package.name.replace('-', "_");
-        let files = Message::parse_stream(built.as_bytes()).find_map(|message| match message {
-            Ok(Message::CompilerArtifact(artifact)) if artifact.target.name == library => {
-                Some(artifact.filenames)
-            }
-            _ => None,
-        });
-        let files = files.ok_or_else(|| format!("Cargo did not build {library}"))?;
-
         for example in Example::extract(&package.name, workspace::folder(package), root.path())? {
-            let mut rustc = shell::command("rustc");
-            rustc.args(["--edition=2024", "-Dwarnings", "-L", &dependencies]);
-            rustc.args(files.iter().map(|file| format!("--extern={library}={file}")));
-            rustc.arg(root.path().join(&example.name).join("src/main.rs"));
-            shell::output(rustc.arg("-o").arg(&program))?;
+            let source = root.path().join(&example.name).join("src/main.rs");
+            shell::output(build.rustc(&[&library], &source, &program)?.arg("-Dwarnings"))?;
 
             example.run_twice(&program, root.path())?;
         }
