@@ -1,19 +1,21 @@
 //! JSON lines, written with `serde_json`.
 //!
-//! Every line is an object with a `type` and `"v":1`. A line that is printed for each record has a struct with its fields.
-//! The other lines use `json!`.
+//! Every line is an object with a `type` and `"v":1`. A line that is printed for each batch has a struct with its fields,
+//! and rare lines use `json!`.
+
+mod record;
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::LazyLock;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kseg_format::{BatchHeader, Headers, Offset, Record, Sequence, Timestamp};
 use serde::ser::Error as _;
 use serde::{Serialize, Serializer};
 use serde_json::ser::Formatter;
 use serde_json::value::RawValue;
 
+pub(crate) use self::record::write_record;
 use crate::ui::is_unprintable;
 
 #[derive(Serialize)]
@@ -26,16 +28,19 @@ struct Line<'a, T> {
 
 /// Appends a line of type `kind` to `out`. `fields` must be serialized as an object.
 pub(crate) fn write_line(out: &mut Vec<u8>, kind: &str, fields: impl Serialize) {
+    write_value(out, Line { r#type: kind, v: 1, fields });
+    out.push(b'\n');
+}
+
+fn write_value(out: &mut Vec<u8>, value: impl Serialize) {
     static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
 
-    let line = Line { r#type: kind, v: 1, fields };
     let written = if *IS_TERMINAL {
-        line.serialize(&mut serde_json::Serializer::with_formatter(&mut *out, TerminalFormatter))
+        value.serialize(&mut serde_json::Serializer::with_formatter(out, TerminalFormatter))
     } else {
-        serde_json::to_writer(&mut *out, &line)
+        serde_json::to_writer(out, &value)
     };
-    written.expect("the fields are an object of valid JSON values");
-    out.push(b'\n');
+    written.expect("every value of the tool is valid JSON");
 }
 
 /// Returns an object with the fields of `first`, and then those of `second`. `None` has no fields.
@@ -82,51 +87,6 @@ impl<'a> Bytes<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
         str::from_utf8(bytes).map_or_else(|_| Bytes::Base64(STANDARD.encode(bytes)), Bytes::Utf8)
     }
-}
-
-/// The fields of a record that `cat` and `dump` share.
-#[derive(Serialize)]
-pub(crate) struct RecordFields<'a> {
-    offset: i64,
-    ts: Option<i64>,
-    key: Option<Bytes<'a>>,
-    value: Option<Bytes<'a>>,
-    #[serde(serialize_with = "serialize_headers")]
-    headers: Headers<'a>,
-    seq: Option<i32>,
-    batch: Option<i64>,
-}
-
-impl<'a> RecordFields<'a> {
-    pub(crate) fn new(batch: &BatchHeader, record: &Record<'a>) -> Self {
-        RecordFields {
-            offset: record.offset().get(),
-            ts: record.timestamp().map(Timestamp::get),
-            key: record.key().map(Bytes::new),
-            value: record.value().map(Bytes::new),
-            headers: record.headers(),
-            seq: record.sequence().map(Sequence::get),
-            batch: batch.base_offset().map(Offset::get),
-        }
-    }
-}
-
-/// Writes a list of `[name, value]` pairs. A name that is valid UTF-8 is a plain string.
-fn serialize_headers<S: Serializer>(headers: &Headers<'_>, serializer: S) -> Result<S::Ok, S::Error> {
-    #[derive(Serialize)]
-    #[serde(untagged)]
-    enum Name<'a> {
-        Text(&'a str),
-        Binary(Bytes<'a>),
-    }
-
-    serializer.collect_seq(headers.clone().map(|header| {
-        let name = match Bytes::new(header.key) {
-            Bytes::Utf8(text) => Name::Text(text),
-            binary @ Bytes::Base64(_) => Name::Binary(binary),
-        };
-        (name, header.value.map(Bytes::new))
-    }))
 }
 
 /// A compact format that also escapes the control characters that JSON allows in a string.

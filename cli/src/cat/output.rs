@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::CatArgs;
 use super::lossy::Lossy;
 use crate::error::{Error, Result};
-use crate::json::{RecordFields, concat, write_line};
+use crate::json::write_record;
 use crate::memory;
 use crate::stderr::errln;
 use crate::target::Partition;
@@ -69,7 +69,7 @@ impl<'a> Output<'a> {
         if self.args.json {
             let source =
                 partition.map(|partition| Source { topic: partition.topic(), partition: partition.number() });
-            write_line(&mut self.lines, "record", concat(source, RecordFields::new(batch, record)));
+            write_record(&mut self.lines, source, batch, record, None::<()>);
         } else {
             self.warn_if_lossy(partition, record)?;
             self.text(partition, record)?;

@@ -1,4 +1,4 @@
-//! The fields of the JSON lines that `kseg dump` prints for each batch and record.
+//! The fields of the JSON lines that `kseg dump` prints for batches, markers and decoded records.
 
 use std::fmt::Display;
 

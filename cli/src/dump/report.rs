@@ -18,7 +18,7 @@ use serde_json::json;
 use super::json_fields::{BatchFields, ControlFields, DecodedFields, InFile};
 use crate::compat::Json;
 use crate::error::{Error, InvalidData, Result, undecoded};
-use crate::json::{Bytes, Object, RecordFields, concat, write_line};
+use crate::json::{Bytes, Object, write_line, write_record};
 use crate::memory;
 use crate::stderr::errln;
 use crate::time;
@@ -206,8 +206,15 @@ impl Report {
                 };
                 return self.json_line("control", path, fields);
             }
-            let fields = concat(RecordFields::new(batch, record), decoded.as_ref().map(DecodedFields::new));
-            return self.json_line("record", path, fields);
+            let file = InFile { file: &path.to_string_lossy(), fields: () };
+            write_record(
+                &mut self.lines,
+                Some(file),
+                batch,
+                record,
+                decoded.as_ref().map(DecodedFields::new),
+            );
+            return self.sent_if_many();
         }
         let mut line = format!("    @{}", record.offset());
         if let Some(timestamp) = record.timestamp() {
