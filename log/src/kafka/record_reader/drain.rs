@@ -37,7 +37,7 @@ impl Drain {
         let reader = open_at(log, offset);
         match log.first_bytes(&path) {
             Ok(found) if found == bytes => {}
-            Err(error) if error.verdict() != Verdict::Absent => return Err(error.into()),
+            Err(error) if !is_replaced(&error) => return Err(error.into()),
             _ => return Err(closed()),
         }
 
@@ -77,6 +77,11 @@ impl Drain {
         }
         Ok(true)
     }
+}
+
+/// Returns whether the file is gone, or another folder has taken the path of the log's.
+fn is_replaced(error: &IoError) -> bool {
+    error.verdict() == Verdict::Absent || error.kind() == ErrorKind::StaleNetworkFileHandle
 }
 
 fn open_at(log: &Inner, offset: Offset) -> Result<LogReader> {
