@@ -173,6 +173,12 @@ impl Manager {
         manager.start(1)
     }
 
+    /// Returns whether the manager comes from [`start_for`](Self::start_for), and has no open log left.
+    fn has_outlived_its_log(&self) -> bool {
+        let shared = self.shared.lock();
+        shared.retains_all && shared.logs.values().all(|managed| !managed.log.is_open())
+    }
+
     /// Creates a manager with no logs.
     ///
     /// # Errors

@@ -7,3 +7,4 @@ pub(crate) mod partitioner;
 pub(crate) mod positions;
 pub(crate) mod repair;
 pub(crate) mod retention;
+pub(crate) mod slot;

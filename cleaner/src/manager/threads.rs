@@ -454,7 +454,7 @@ impl ThreadGuard {
 
     fn run(mut self, stop: &StopFlag, mut cleaner: Cleaner) {
         self.is_in_loop = true;
-        while !stop.is_set() {
+        while !stop.is_set() && !self.manager.has_outlived_its_log() {
             let clock = &self.manager.monotonic;
             let end_ms = clock.now_ms().saturating_add(THREAD_PASS_MS);
             let mut proceed = || !stop.is_set() && clock.now_ms() < end_ms;

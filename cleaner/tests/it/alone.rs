@@ -177,6 +177,43 @@ fn one_call_compacts_a_log_in_the_background() {
 }
 
 #[test]
+fn a_reader_of_a_closed_log_continues_after_the_next_writer_has_emptied_its_segment() {
+    let config = LogConfig::from_pairs([("cleanup.policy", "compact")]).unwrap();
+    let options = OpenOptions { config, ..OpenOptions::new(memory()) };
+    let log = Log::open_unreplicated("prices", options.clone()).unwrap();
+    for _ in 0..200 {
+        log.append_record(Some(b"coffee"), Some(&[7; 20_000])).unwrap();
+    }
+    let mut reader = log.records(Offset::ZERO, Isolation::Committed).unwrap();
+    log.close().unwrap();
+    reader.next_ref().unwrap();
+
+    let log = Log::open_unreplicated("prices", options).unwrap();
+    for _ in 0..2 {
+        log.roll(None).unwrap();
+        log.append_record(Some(b"coffee"), Some(b"3.20")).unwrap();
+        log.sync().unwrap();
+    }
+    let options = ManagerOptions::default().cleaner;
+    Cleaner::new(options).unwrap().compact(&log, None, &kseg_cleaner::Unhindered).unwrap();
+
+    // The reader has buffered some records, and compaction has removed the others.
+    let offsets = Vec::from_iter(reader.map(|record| record.unwrap().offset.get()));
+    assert!(offsets.len() < 199);
+    assert_eq!(offsets, Vec::from_iter(1..=offsets.len() as i64));
+}
+
+#[test]
+fn the_thread_of_one_call_ends_with_its_log() {
+    let (log, threads) = started(&[("cleanup.policy", "compact")]);
+    let manager = Arc::clone(threads.manager());
+    let with_thread = Arc::strong_count(&manager);
+
+    log.close().unwrap();
+    wait_until(|| Arc::strong_count(&manager) < with_thread);
+}
+
+#[test]
 fn one_call_applies_retention_to_a_log_that_is_not_compacted() {
     let (log, threads) = started(&[("retention.bytes", "1")]);
     wait_until(|| log.log_start_offset() == Offset::new(2));

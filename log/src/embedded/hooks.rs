@@ -356,28 +356,30 @@ pub(crate) fn before_close(log: &Arc<Inner>) -> Result<()> {
     deletion.map_or(Ok(()), |offset| log.store_deletion(offset))
 }
 
-/// Takes the last resume point of a log, for [`save_points`].
+/// Takes the last resume point of a log, for [`after_closing_logs`].
 pub(crate) fn closing_point(dir: &DirInner, log: &Log) -> Result<Option<ClosingPoint>> {
     dir.point_before_close(log)
 }
 
-/// Compacts the manifest. First removes the journal, if all of its records are written.
-pub(crate) fn after_closing_logs(dir: &DirInner, is_written: bool) -> Result<()> {
+/// Records the resume points of the closed `logs`, and compacts the manifest. First removes the journal, if all of its records
+/// are written.
+pub(crate) fn after_closing_logs(
+    dir: &DirInner,
+    is_written: bool,
+    points: Vec<ClosingPoint>,
+    logs: &[(TopicPartition, Arc<Log>)],
+) -> Result<()> {
     let journal = &dir.store.journal;
     if is_written && (journal.is_enabled() || journal.has_replayed()) {
         journal.remove_files()?;
     }
-    dir.shared.store.manifest.compact();
-    Ok(())
-}
 
-/// Stores the resume points of the closed `logs`. Their recovery points must be stored already.
-pub(crate) fn save_points(
-    dir: &DirInner,
-    points: Vec<ClosingPoint>,
-    logs: &[(TopicPartition, Arc<Log>)],
-) -> Result<()> {
-    dir.save_closed(points, logs)
+    let manifest = &dir.shared.store.manifest;
+    let has_new_points = dir.record_closed(points, logs);
+    manifest.compact();
+
+    // The checkpoints that follow sync the manifest of a store.
+    if has_new_points && !manifest.is_store() { dir.track_health(manifest.sync_if_space()) } else { Ok(()) }
 }
 
 /// Closes the manifest, before the directory's lock is released.

@@ -22,6 +22,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::TopicPartition;
+use kseg_format::metadata_files::CleanShutdown;
 use kseg_io_backends::Backend;
 
 pub use self::dir::StoreDir;
@@ -33,10 +34,13 @@ pub use crate::embedded::dir_shared::resume::ClosedLog;
 pub use crate::embedded::partition::tail::{Frozen, Sizes};
 use crate::error::Result;
 pub use crate::error::class::{ErrorClass, is_permission_denied};
+use crate::file_limits;
 pub use crate::files::config::hidden_encodings::LOST_SETTINGS;
+use crate::files::config::hidden_encodings::seal_in_marker;
+use crate::files::config::saved::SavedConfig;
 pub use crate::files::config::saved::read_config_file;
-use crate::inspect::read_only::snapshot::DirSnapshot;
 pub use crate::inspect::record_reader::files::FileSource;
+use crate::kafka::config::is_broker_dir;
 pub use crate::kafka::dir::move_folder::move_entry;
 use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::partition::Log;
@@ -93,7 +97,18 @@ pub fn forget_journal(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
     LogDir::withdraw_journal_claim(backend, root)
 }
 
-/// Returns whether `path` is a cleanly closed store with saved defaults, whose topics are opened when they are used.
-pub fn is_large_closed_store(backend: &dyn Backend, snapshot: &DirSnapshot) -> bool {
-    LogDir::has_trusted_folders(backend, snapshot).unwrap_or(false)
+/// Returns whether `path` is a cleanly closed store with saved defaults. Reads neither its manifest nor its topics.
+pub fn is_closed_store(backend: &dyn Backend, path: &Path) -> bool {
+    let check = || -> Result<bool> {
+        let names = backend.names();
+        let marker = file_limits::PROPERTIES.read(names, &path.join(CleanShutdown::FILE_NAME))?;
+        let has = |name: &str| Ok(names.stat(&path.join(name))?.is_some());
+
+        Ok(marker.as_deref().and_then(seal_in_marker).is_some()
+            && has(LogDir::TOPICS_FILE)?
+            && !is_broker_dir(has, marker.as_deref())?
+            && SavedConfig::read(backend, path)?.defaults.contains_key("retention.ms"))
+    };
+    // The open reports a file that cannot be read.
+    check().unwrap_or(false)
 }

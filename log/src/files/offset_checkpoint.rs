@@ -131,6 +131,19 @@ impl OffsetCheckpoint {
         if before == offset { Ok(()) } else { self.write(names, offsets.iter().map(|(p, &o)| (p, o))) }
     }
 
+    /// Returns whether [`write`](Self::write) would leave the bytes of the file as they are.
+    pub(crate) fn has_exactly(
+        &self,
+        names: &dyn Namespace,
+        offsets: &BTreeMap<TopicPartition, Offset>,
+    ) -> Result<bool> {
+        let text = print_offsets(offsets.iter().map(|(partition, &offset)| (partition, offset)));
+        if self.damage.is_some() || names.stat(&self.path)?.is_none_or(|stat| stat.len != text.len() as u64) {
+            return Ok(false);
+        }
+        Ok(names.read(&self.path, text.len() as u64).is_ok_and(|bytes| bytes == Some(text)))
+    }
+
     /// Returns whether reading the file already yields `offsets`. A missing entry is equivalent to offset 0.
     pub(crate) fn holds(
         &mut self,

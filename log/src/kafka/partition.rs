@@ -233,6 +233,8 @@ pub(crate) struct Inner {
     pub(crate) file_tasks: RwLock<()>,
     /// The number of changes to the directory's entries, from segment creation and swaps.
     pub(crate) dir_changes: AtomicU64,
+    /// The end of a log that was opened after a clean shutdown without any change to its files, or -1.
+    pub(crate) intact_end: AtomicI64,
     /// The value of `dir_changes` when the last successful directory sync started.
     pub(crate) dir_changes_synced: AtomicU64,
     /// The value of `dir_changes_synced` from which the last removal of the oldest segments is durable.

@@ -69,6 +69,10 @@ impl RecordReader {
         let last_file = Arc::clone(&log.last_file);
         log.check_health()?;
         log.check_open()?;
+        Self::at(log, last_file, offset, isolation)
+    }
+
+    fn at(log: Arc<Inner>, last_file: Arc<LastFile>, offset: Offset, isolation: Isolation) -> Result<Self> {
         let marks = log.marks();
         let start = marks.readable_start();
         if offset < start || offset > marks.appended_end().max(start) {
@@ -150,7 +154,7 @@ impl RecordReader {
         self.buffer.position()
     }
 
-    /// Moves to `offset`.
+    /// Moves to `offset`. This also works after the log has been closed, for the records that it had committed.
     ///
     /// # Errors
     /// See [`Log::records`].
@@ -168,7 +172,17 @@ impl RecordReader {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn seek(&mut self, offset: Offset) -> Result<()> {
-        *self = Self::new(self.source.log.clone(), offset, self.source.seen.isolation)?;
+        let log = Arc::clone(&self.source.log);
+        log.check_health()?;
+        if let Err(closed) = log.check_open() {
+            // Wait for the close to finish. After a successful one, the files have the committed records.
+            drop(log.writer.lock());
+            if self.last_file.lock().is_none() && offset < log.marks().appended_end() {
+                return Err(closed);
+            }
+        }
+
+        *self = Self::at(log, Arc::clone(&self.last_file), offset, self.source.seen.isolation)?;
         Ok(())
     }
 

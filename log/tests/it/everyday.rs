@@ -188,8 +188,28 @@ fn a_reader_of_a_closed_log_reads_no_other_log_at_its_path() {
         other.close().unwrap();
 
         let read = reader.next_ref();
-        assert!(matches!(read, Err(Error::Closed { .. })), "{read:?}");
+        let message = read.unwrap_err().to_string();
+        assert!(message.contains("removed or replaced since"), "{message}");
     });
+}
+
+#[test]
+fn an_overtaken_reader_of_a_closed_log_resumes_at_the_start() {
+    for start in [3, 5] {
+        let log = open(memory(), &[]);
+        (0..5).for_each(|_| _ = log.append_record(None, Some(b"value")).unwrap());
+        let mut reader = log.records(Offset::ZERO, Isolation::Committed).unwrap();
+        log.flush(false).unwrap();
+        log.delete_records_before(Some(Offset::new(start))).unwrap();
+        log.close().unwrap();
+
+        let Err(Error::Overtaken { resume_from, .. }) = reader.next_ref() else { panic!("not overtaken") };
+        assert_eq!(resume_from.get(), start);
+        reader.seek(resume_from).unwrap();
+
+        let offsets: Vec<_> = reader.map_while(Result::ok).map(|record| record.offset.get()).collect();
+        assert_eq!(offsets, Vec::from_iter(start..5));
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use kseg_log::internal::files::{UnsyncedRoll, file_limits};
 use kseg_log::internal::inspect::{
     DirSnapshot, FolderState, check_version, field, is_lone_log, is_rolling_log,
 };
-use kseg_log::internal::own_files::ROLLING_CHECKPOINT;
+use kseg_log::internal::own_files::{ROLLING_CHECKPOINT, STATE};
 use kseg_log::internal::repair::ProducerReplay;
 use kseg_log::internal::store::standalone_partition;
 use kseg_log::{Error, LogDir, Result};
@@ -55,9 +55,7 @@ impl Scope {
             Some((path, id, kind))
         };
         let rolling = || (path.to_owned(), TopicPartition::new(ROLLING_TOPIC, 0), DirKind::Current);
-        let has_state =
-            matches!(backend.names().stat(&path.join(kseg_log::internal::own_files::STATE)), Ok(Some(_)));
-        let standalone = path.file_name().filter(|_| has_state).map(standalone_partition);
+        let standalone = standalone_log(backend, path);
         let only = match (LogDir::inspect(backend, path)?, parse(path.to_owned())) {
             (DirContents::DataDir, _) => None,
             (DirContents::Partition | DirContents::Other, None) if standalone.is_some() => {
@@ -92,9 +90,23 @@ impl Scope {
                 snapshot.folders()?.into_iter().filter(|folder| folder.state == FolderState::Present);
             partitions.extend(folders.map(|folder| (folder.path, folder.partition, folder.kind)));
             partitions.retain(|(_, _, kind)| matches!(kind, DirKind::Current | DirKind::Future));
+
+            let others = snapshot.entries()?.iter().filter(|entry| entry.kind == Kind::Dir);
+            for folder in
+                others.map(|entry| root.join(&entry.name)).filter(|folder| parse(folder.clone()).is_none())
+            {
+                let lone = standalone_log(backend, &folder).filter(|_| is_lone_log(backend, &folder));
+                partitions.extend(lone.map(|partition| (folder, partition, DirKind::Current)));
+            }
         }
         Ok(Scope { root, partitions, single, lock, snapshot })
     }
+}
+
+/// Returns the partition that stands for a `Log` in `folder`, whose name need not be that of a partition.
+fn standalone_log(backend: &dyn Backend, folder: &Path) -> Option<TopicPartition> {
+    let has_state = matches!(backend.names().stat(&folder.join(STATE)), Ok(Some(_)));
+    folder.file_name().filter(|_| has_state).map(standalone_partition)
 }
 
 /// Returns whether `dir` has the checkpoint of a `RollingLog`, both indexes of a segment, or a segment that starts with a valid batch.

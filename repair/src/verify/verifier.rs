@@ -8,8 +8,9 @@ use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::checkpoint::parse_offsets;
 use kseg_format::metadata_files::{CleanShutdown, MetaProperties, PartitionMetadata};
 use kseg_io_backends::{Backend, Entry, IoError, Kind};
+use kseg_log::LogDir;
 use kseg_log::config::{ConfigResolver, ConfigSources};
-use kseg_log::directory::{DirKind, REMOTE_LOG_INDEX_CACHE, parse_dir_name};
+use kseg_log::directory::{DirContents, DirKind, REMOTE_LOG_INDEX_CACHE, parse_dir_name};
 use kseg_log::internal::files::CHECKPOINTS;
 use kseg_log::internal::inspect::{
     BufferedFile, DirSnapshot, FolderState, LOADS, Stamp, has_own_checkpoint, is_redpanda_name,
@@ -172,10 +173,17 @@ impl<'a> Verifier<'a> {
     }
 
     /// Verifies a data directory, except for the `-delete` and `-stray` folders, which a broker does not serve.
+    /// For the folder of a single log, this is the same as [`partition`](Self::partition).
     ///
     /// Fails only if the directory cannot be listed. Other I/O errors are findings.
     pub fn directory(&self, dir: &Path) -> Result<Report, IoError> {
         self.backend.names().list_names(dir)?;
+        if has_own_checkpoint(self.backend, dir)
+            || matches!(LogDir::inspect(self.backend, dir), Ok(DirContents::Partition))
+        {
+            return self.partition(dir);
+        }
+
         let mut report = Report::default();
         let directory = Directory::load(self.backend, dir, self.config, &mut report);
         let snapshot = &directory.snapshot;

@@ -24,6 +24,32 @@ fn committed(log: &Log) -> Vec<i64> {
     records.map(|record| record.unwrap().offset.get()).collect()
 }
 
+#[test]
+fn a_log_of_any_name_is_verified_and_repaired_through_its_folder_or_its_parent() {
+    for (folder, path) in [("kv", "/data"), ("kv", "/data/kv"), ("kv-0", "/data"), ("kv-0", "/data/kv-0")] {
+        let disk = kseg_io_backends::open("memory").unwrap();
+        let dir = Path::new("/data").join(folder);
+        let open = || Log::open_unreplicated(&dir, kseg_log::OpenOptions::new(disk.clone())).unwrap();
+        let log = open();
+        for _ in 0..3 {
+            log.append_record(None, Some(b"value")).unwrap();
+            log.roll(None).unwrap();
+        }
+        log.close().unwrap();
+
+        let segment = dir.join("00000000000000000001.log");
+        let mut bytes = disk.names().read(&segment, 4096).unwrap().unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        disk.names().replace(&segment, &bytes).unwrap();
+
+        let is_healthy = || kseg_repair::Verifier::new(&*disk).directory(path.as_ref()).unwrap().is_healthy();
+        assert!(!is_healthy(), "{folder} in {path}");
+        Repair::new(disk.clone()).plan(path.as_ref()).unwrap().apply().unwrap();
+        assert!(is_healthy(), "{folder} in {path}");
+        assert_eq!(committed(&open()), [0, 2], "{folder} in {path}");
+    }
+}
+
 /// Returns a log whose segments at 0, 3 and 6 have three durable batches each.
 fn filled(is_closed: bool) -> Bench {
     let bench = on(Arc::new(PowerLoss::new()));

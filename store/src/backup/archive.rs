@@ -69,7 +69,7 @@ impl OpenStore {
     /// Returns the partitions that the archive may delete records from.
     pub fn tiers(&self) -> Vec<Tier<'_>> {
         let topics = self.catalog.topics();
-        let queues = topics.iter().flat_map(|topic| topic.queues.values());
+        let queues = topics.iter().flat_map(|topic| topic.queues());
         queues
             .filter_map(|queue| {
                 Some(Tier { store: self, queue: queue.clone(), offload: queue.offload.clone()? })

@@ -51,7 +51,7 @@ impl OpenStore {
 
     fn log(&self, partition: &TopicPartition) -> Option<(Uuid, StoreLog)> {
         let topic = self.catalog.get(&partition.topic)?;
-        Some((topic.id, topic.queues.get(&partition.partition.unsigned_abs())?.log().clone()))
+        Some((topic.id, topic.queue(partition.partition.unsigned_abs())?.log().clone()))
     }
 
     fn changed(&self, partition: &TopicPartition) -> Failure {
@@ -83,8 +83,10 @@ impl OpenStore {
         drop(topics);
 
         let read = || {
-            let topics = self.catalog.topics();
-            let queues = || topics.iter().flat_map(|topic| topic.queues.values()).map(|queue| &**queue);
+            let mut topics = self.catalog.topics();
+            // The caller has tried to open all partitions, and reports a topic in which one has failed.
+            topics.retain(|topic| topic.is_whole());
+            let queues = || topics.iter().flat_map(|topic| topic.queues()).map(|queue| &**queue);
             // Deletions can bypass the queues, as the overflow table does, so each value is read before those that it depends
             // on: a deletion follows a position, which follows its records.
             let (starts, overflow, (ends, tails)) = Queue::while_frozen(queues(), || {

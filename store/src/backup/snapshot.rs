@@ -55,7 +55,7 @@ impl<'s> Snapshot<'s> {
         }
         self.compacted = self.store.compacted()?;
         let topics = catalog.topics();
-        let queues = || topics.iter().flat_map(|topic| topic.queues.values());
+        let queues = || topics.iter().flat_map(|topic| topic.queues());
         let _reclaiming: Vec<_> = queues().map(|queue| queue.reclaiming.lock()).collect();
         let cut = self.store.read_cut();
         let mut holds = self.holds.lock();

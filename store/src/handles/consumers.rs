@@ -30,7 +30,7 @@ impl Partition {
         let key = self.checked_key(name, next_offset)?;
         let _lease = self.store.positions.owners.lease(&key, Access::Shared)?;
         if !self.is_durable_below(next_offset) {
-            self.log().ensure_durable()?;
+            self.log()?.ensure_durable()?;
         }
         self.store.catalog.worker.wait_for_cancelled(Lane::Short, &key);
         save(&self.store, &key, next_offset)
@@ -51,7 +51,7 @@ impl Partition {
     /// Saves a checked position on which the caller has a lease.
     pub(crate) async fn save_leased(&self, key: String, next_offset: u64) -> Result<()> {
         if !self.is_durable_below(next_offset) {
-            ensure_durable_async(self.log()).await?;
+            ensure_durable_async(self.log()?).await?;
         }
         save_async(&self.store, key, next_offset).await
     }
@@ -118,11 +118,11 @@ impl Partition {
     }
 
     pub(crate) fn is_durable_below(&self, offset: u64) -> bool {
-        offset <= self.log().durable_offset().get().unsigned_abs()
+        self.queue.as_ref().is_ok_and(|queue| offset <= queue.log().durable_offset().get().unsigned_abs())
     }
 
     pub(crate) fn position_key(&self, name: &str) -> Result<String> {
-        let (dir, len) = (self.log().dir(), name.len());
+        let (dir, len) = (self.log()?.dir(), name.len());
         if !(1..=MAX_NAME_BYTES).contains(&len) {
             return Err(Error::invalid(format!(
                 "{}: expected a consumer name of 1 to {MAX_NAME_BYTES} bytes, found {len}",
@@ -133,8 +133,8 @@ impl Partition {
     }
 
     fn topic_state(&self) -> Result<Arc<TopicState>> {
-        let closed = || Error::Closed { path: self.log().dir().to_owned() };
-        self.store.catalog.topic_of(self.log()).ok_or_else(closed)
+        let closed = || Error::Closed { path: self.path() };
+        self.store.catalog.topic_of(self.log()?).ok_or_else(closed)
     }
 
     /// Returns the start of all keys of this partition.
@@ -147,11 +147,7 @@ impl Partition {
     pub(crate) fn checked_key(&self, name: &str, offset: u64) -> Result<String> {
         let (key, end) = (self.position_key(name)?, self.end_offset());
         if offset > end {
-            return Err(Error::OffsetOutOfRange {
-                path: self.log().dir().to_owned(),
-                offset,
-                resume_from: end,
-            });
+            return Err(Error::OffsetOutOfRange { path: self.path(), offset, resume_from: end });
         }
         Ok(key)
     }

@@ -56,7 +56,7 @@ impl Store {
         let moved = catalog.dir.checkpoint_journal().map_err(Error::from);
 
         for topic in catalog.topics() {
-            topic.queues.values().for_each(|queue| queue.log().write_indexes());
+            topic.queues().for_each(|queue| queue.log().write_indexes());
         }
         flushed.and(moved)
     }
@@ -74,7 +74,7 @@ fn flush(catalog: &Catalog, goal: Goal) -> Result<()> {
 fn begin(catalog: &Catalog, goal: Goal) -> Vec<(Arc<Queue>, Ack)> {
     let mut flushes = Vec::new();
     for topic in catalog.topics() {
-        for queue in topic.queues.values() {
+        for queue in topic.queues() {
             if let Ok(ack) = queue.begin_flush(goal) {
                 flushes.push((Arc::clone(queue), ack));
             }

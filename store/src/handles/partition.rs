@@ -1,13 +1,14 @@
 //! The handle to one partition, and its append methods.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_log::Isolation;
-use kseg_log::internal::store::StoreLog;
+use kseg_log::internal::store::{ClosedLog, StoreLog};
+use kseg_log::{Isolation, TopicPartition};
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::handles::store::Shared;
 use crate::sync::{block_on, note_drops};
 use crate::upkeep::deletion::{delete_before, delete_before_async};
@@ -20,8 +21,15 @@ use crate::write::record::Record;
 /// Clones are cheap and keep the store open. Concurrent appends are combined into batches and share syncs.
 #[derive(Clone)]
 pub struct Partition {
-    pub(crate) queue: Arc<Queue>,
+    pub(crate) queue: std::result::Result<Arc<Queue>, Arc<Unavailable>>,
     pub(crate) store: Arc<Shared>,
+}
+
+/// A partition that [`Topic::partitions`](crate::Topic::partitions) could not open.
+pub(crate) struct Unavailable {
+    pub(crate) partition: TopicPartition,
+    pub(crate) log: ClosedLog,
+    pub(crate) error: Error,
 }
 
 note_drops!(Partition);
@@ -29,7 +37,7 @@ note_drops!(Partition);
 impl Partition {
     /// Returns the name of the partition's topic.
     pub fn topic(&self) -> &str {
-        &self.log().partition().topic
+        &self.name().topic
     }
 
     /// Queues a record. Wait for the returned [`Ack`], or await it, to know that the record is stored.
@@ -49,7 +57,7 @@ impl Partition {
     /// | [`Closed`](crate::Error::Closed) | The store was closed or the topic was deleted |
     #[inline]
     pub fn append(&self, record: Record<'_>) -> Result<Ack> {
-        self.queue.append(&record)
+        self.queue()?.append(&record)
     }
 
     /// Queues a record like [`append`](Self::append), but yields while the queue is full.
@@ -59,7 +67,7 @@ impl Partition {
     /// # Errors
     /// The same as [`append`](Self::append).
     pub async fn append_async(&self, record: Record<'_>) -> Result<Ack> {
-        self.queue.append_async(&record).await
+        self.queue()?.append_async(&record).await
     }
 
     /// Queues a record like [`append`](Self::append), but waits while the partition is at its
@@ -82,7 +90,7 @@ impl Partition {
     /// # Errors
     /// The same as [`append_timeout`](Self::append_timeout).
     pub async fn append_timeout_async(&self, record: Record<'_>, timeout: Duration) -> Result<Ack> {
-        self.queue.append_timeout(&record, timeout).await
+        self.queue()?.append_timeout(&record, timeout).await
     }
 
     /// Queues records atomically. They get consecutive offsets, and readers see all of them or none, even after a crash.
@@ -98,7 +106,7 @@ impl Partition {
     /// # Errors
     /// The same as [`append_all`](Self::append_all).
     pub async fn append_all_async<'a>(&self, records: impl IntoIterator<Item = Record<'a>>) -> Result<Ack> {
-        self.queue.append_all(None, records).await
+        self.queue()?.append_all(None, records).await
     }
 
     /// Queues records like [`append_all`](Self::append_all), but only if the first one gets `expected_offset`.
@@ -126,7 +134,7 @@ impl Partition {
         expected_offset: u64,
         records: impl IntoIterator<Item = Record<'a>>,
     ) -> Result<Ack> {
-        self.queue.append_all(Some(expected_offset), records).await
+        self.queue()?.append_all(Some(expected_offset), records).await
     }
 
     /// Blocks until all records appended so far are durable and visible, whatever the topic's durability.
@@ -136,7 +144,7 @@ impl Partition {
     /// # Errors
     /// Fails if a write or sync fails, or if an append has failed since the last flush and its `Ack` has not reported it.
     pub fn flush(&self) -> Result<()> {
-        self.queue.end_flush(self.queue.begin_flush(Goal::Durable)?.wait())
+        self.queue()?.end_flush(self.queue()?.begin_flush(Goal::Durable)?.wait())
     }
 
     /// Flushes like [`flush`](Self::flush), without blocking the executor.
@@ -144,7 +152,7 @@ impl Partition {
     /// # Errors
     /// The same as [`flush`](Self::flush).
     pub async fn flush_async(&self) -> Result<()> {
-        self.queue.end_flush(self.queue.begin_flush(Goal::Durable)?.await)
+        self.queue()?.end_flush(self.queue()?.begin_flush(Goal::Durable)?.await)
     }
 
     /// Flushes like [`flush`](Self::flush), and also moves the records from the journal to the partition's segment files.
@@ -154,10 +162,10 @@ impl Partition {
     /// # Errors
     /// The same as [`flush`](Self::flush). It also fails if a segment cannot be written. The records stay durable then.
     pub fn flush_to_segments(&self) -> Result<()> {
-        self.queue.end_flush(self.queue.begin_flush(Goal::InSegment)?.wait())?;
+        self.queue()?.end_flush(self.queue()?.begin_flush(Goal::InSegment)?.wait())?;
 
         // The commit succeeds if the records stay durable in the journal.
-        Ok(self.log().flush(false)?)
+        Ok(self.log()?.flush(false)?)
     }
 
     /// Durably deletes the records below `offset`. New reads do not return them, and their offsets are not reused.
@@ -174,7 +182,7 @@ impl Partition {
     /// [`Error::InvalidInput`](crate::Error::InvalidInput) if the topic is compacted and has no retention limit. After an
     /// I/O error or a crash, the start offset can be anywhere between its old value and `offset`.
     pub fn delete_before(&self, offset: u64) -> Result<()> {
-        delete_before(&self.store.catalog, &self.queue, offset)
+        delete_before(&self.store.catalog, self.queue()?, offset)
     }
 
     /// Deletes records like [`delete_before`](Self::delete_before) without blocking the thread.
@@ -184,33 +192,57 @@ impl Partition {
     /// # Errors
     /// The same as [`delete_before`](Self::delete_before).
     pub async fn delete_before_async(&self, offset: u64) -> Result<()> {
-        delete_before_async(&self.store.catalog, &self.queue, offset).await
+        delete_before_async(&self.store.catalog, self.queue()?, offset).await
     }
 
     /// Returns the index of this partition in its topic.
     pub fn index(&self) -> u32 {
-        self.log().partition().partition.unsigned_abs()
+        self.name().partition.unsigned_abs()
     }
 
     /// Returns the first offset that has not been deleted. Its record may be only in the archive.
     pub fn start_offset(&self) -> u64 {
-        self.queue.start_offset().get().unsigned_abs()
+        let start = self.queue.as_ref().map_or_else(|closed| closed.log.start, |queue| queue.start_offset());
+        start.get().unsigned_abs()
     }
 
     /// Returns the offset after the last visible record.
     pub fn end_offset(&self) -> u64 {
-        self.log().readable_end(Isolation::HighWatermark).get().unsigned_abs()
+        let end = match &self.queue {
+            Ok(queue) => queue.log().readable_end(Isolation::HighWatermark),
+            Err(closed) => closed.log.end,
+        };
+        end.get().unsigned_abs()
     }
 
-    pub(crate) fn log(&self) -> &StoreLog {
-        self.queue.log()
+    pub(crate) fn name(&self) -> &TopicPartition {
+        self.queue.as_ref().map_or_else(|closed| &closed.partition, |queue| queue.log().partition())
+    }
+
+    /// Returns the partition's folder, for messages.
+    pub(crate) fn path(&self) -> PathBuf {
+        self.store.catalog.dir.path().join(self.name().to_string())
+    }
+
+    #[inline]
+    pub(crate) fn queue(&self) -> Result<&Arc<Queue>> {
+        self.queue.as_ref().map_err(|closed| closed.error.clone())
+    }
+
+    pub(crate) fn log(&self) -> Result<&StoreLog> {
+        self.queue().map(|queue| queue.log())
+    }
+
+    /// Returns the queue of a partition for which a cursor has been created.
+    pub(crate) fn queue_of_cursor(&self) -> &Arc<Queue> {
+        self.queue().expect("only an open partition has a cursor")
     }
 }
 
 impl fmt::Debug for Partition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Partition")
-            .field("path", &self.log().dir())
+            .field("path", &self.path())
             .field("offsets", &(self.start_offset()..self.end_offset()))
             .finish()
     }

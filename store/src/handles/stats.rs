@@ -101,19 +101,31 @@ impl Store {
         let positions = self.shared.positions.all();
         let mut partitions = Vec::new();
         let Topics { open, dormant, failed, .. } = catalog.topics.lock().clone();
-        for topic in open.values().filter(|topic| topic.name != positions::TOPIC) {
-            let stats = topic.queues.iter().map(|(&index, queue)| snapshot(topic, index, queue, &positions));
-            partitions.extend(stats);
-        }
         let stopped = stopped(catalog);
+        let with_status = |mut stats: PartitionStats, failure: Option<String>| {
+            let failed = failure.map(|error| (Health::Unavailable, Some(error)));
+            if let Some(health) = stopped.clone().or(failed) {
+                (stats.state, stats.last_error) = health;
+            }
+            stats
+        };
+        for topic in open.values().filter(|topic| topic.name != positions::TOPIC) {
+            let is_compacted = topic.logs().take(1).any(|log| log.config().cleanup_policy.compact);
+            for (&index, slot) in &topic.slots {
+                partitions.push(match slot.queue() {
+                    Some(queue) => snapshot(topic, index, queue, &positions),
+                    None => {
+                        let stats =
+                            closed((&topic.name, topic.id), index, &slot.closed, is_compacted, &positions);
+                        with_status(stats, slot.failure().map(|error| error.to_string()))
+                    }
+                });
+            }
+        }
         for (name, topic) in dormant.iter().filter(|(name, _)| *name != positions::TOPIC) {
             for (index, log) in (0..).zip(&topic.logs) {
-                let mut stats = closed((name, topic.id), index, log, topic.is_compacted, &positions);
-                let failed = failed.get(name).map(|error| (Health::Unavailable, Some(error.clone())));
-                if let Some(health) = stopped.clone().or(failed) {
-                    (stats.state, stats.last_error) = health;
-                }
-                partitions.push(stats);
+                let stats = closed((name, topic.id), index, log, topic.is_compacted, &positions);
+                partitions.push(with_status(stats, failed.get(name).cloned()));
             }
         }
         partitions.sort_by(|a, b| a.topic.cmp(&b.topic));
@@ -163,7 +175,7 @@ fn health(catalog: &Catalog, stopped: Option<Status>, partitions: &[PartitionSta
     let mut all: Vec<_> = partitions.iter().map(|one| (one.state, one.last_error.clone())).collect();
     all.extend(catalog.failure(positions::TOPIC).map(|cause| (Health::Unavailable, Some(cause))));
     if let Some(internal) = catalog.get(positions::TOPIC) {
-        all.extend(internal.queues.values().map(|queue| queue.health()));
+        all.extend(internal.queues().map(|queue| queue.health()));
     }
 
     // A partition of an open store is closed only while its topic is being deleted.

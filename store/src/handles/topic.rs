@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use kseg_log::LogConfig;
 
+use crate::handles::partition::Unavailable;
 use crate::handles::store::Shared;
 use crate::sync::{block_on, note_drops};
 use crate::topics::catalog::TopicState;
 use crate::topics::config::base_config;
+use crate::topics::slot::PartitionSlot;
 use crate::write::queue::Queue;
 use crate::{Ack, Durability, Error, Partition, Record, Result};
 
@@ -31,15 +33,31 @@ impl Topic {
 
     /// Returns a partition. Indexes start at 0.
     ///
+    /// The first use of a partition can open its files, unless the topic comes from [`Store::topic_async`](crate::Store::topic_async).
+    ///
     /// # Errors
-    /// [`Error::InvalidInput`] if the partition does not exist.
+    /// [`Error::InvalidInput`] if the partition does not exist. Otherwise those of [`Store::topic`](crate::Store::topic).
     pub fn partition(&self, index: u32) -> Result<Partition> {
         self.queue(index).map(|queue| self.handle(queue))
     }
 
-    /// Returns all partitions in index order.
+    /// Opens all partitions, and returns them in index order.
+    ///
+    /// If one cannot be opened, its handle has the offsets of the last shutdown, and its calls return that error.
     pub fn partitions(&self) -> Vec<Partition> {
-        self.state.queues.values().map(|queue| self.handle(queue)).collect()
+        let opened = self.store.catalog.open_partitions(&self.state);
+
+        let handle = |(&index, slot): (&u32, &PartitionSlot)| match slot.queue() {
+            Some(queue) => self.handle(queue),
+            None => {
+                let error =
+                    slot.failure().or(opened.clone().err()).expect("only an error leaves a partition closed");
+                let unavailable =
+                    Unavailable { partition: self.state.partition(index), log: slot.closed, error };
+                Partition { queue: Err(Arc::new(unavailable)), store: self.store.clone() }
+            }
+        };
+        self.state.slots.iter().map(handle).collect()
     }
 
     /// Returns the index of the partition for `key`. Kafka's Java client selects the same one.
@@ -60,7 +78,8 @@ impl Topic {
     /// # Errors
     /// The same as [`Partition::append`].
     pub async fn append_async(&self, record: Record<'_>) -> Result<Ack> {
-        self.queue(self.state.partitioner.select(record.key_bytes()))?.append_async(&record).await
+        let queue = self.queue_async(self.state.partitioner.select(record.key_bytes())).await?;
+        queue.append_async(&record).await
     }
 
     /// Appends like [`append`](Self::append), but waits for room like [`Partition::append_timeout`].
@@ -76,7 +95,8 @@ impl Topic {
     /// # Errors
     /// The same as [`Partition::append_timeout`].
     pub async fn append_timeout_async(&self, record: Record<'_>, timeout: Duration) -> Result<Ack> {
-        self.queue(self.state.partitioner.select(record.key_bytes()))?.append_timeout(&record, timeout).await
+        let queue = self.queue_async(self.state.partitioner.select(record.key_bytes())).await?;
+        queue.append_timeout(&record, timeout).await
     }
 
     /// Returns when appends to this topic are acknowledged.
@@ -98,15 +118,43 @@ impl Topic {
         inherited.map(|(key, value)| (key.to_owned(), value)).chain(own).collect()
     }
 
+    /// Works like [`partition`](Self::partition) without blocking the thread.
+    pub(crate) async fn partition_async(&self, index: u32) -> Result<Partition> {
+        self.queue_async(index).await.map(|queue| self.handle(queue))
+    }
+
+    #[inline]
     fn queue(&self, index: u32) -> Result<&Arc<Queue>> {
-        self.state.queues.get(&index).ok_or_else(|| {
-            let (name, last) = (self.name(), self.state.partitioner.count() - 1);
-            Error::invalid(format!("topic {name}: partition {index} does not exist; the last one is {last}"))
-        })
+        self.state.queue(index).map_or_else(|| self.open_queue(index), Ok)
+    }
+
+    async fn queue_async(&self, index: u32) -> Result<&Arc<Queue>> {
+        if let Some(queue) = self.state.queue(index) {
+            return Ok(queue);
+        }
+
+        self.check_index(index)?;
+        Box::pin(self.store.catalog.open_partition_async(&self.state, index)).await?;
+        self.queue(index)
+    }
+
+    #[cold]
+    fn open_queue(&self, index: u32) -> Result<&Arc<Queue>> {
+        self.check_index(index)?;
+        self.store.catalog.open_partition(&self.state, index)
+    }
+
+    fn check_index(&self, index: u32) -> Result<()> {
+        if self.state.slots.contains_key(&index) {
+            return Ok(());
+        }
+
+        let (name, last) = (self.name(), self.state.partitioner.count() - 1);
+        Err(Error::invalid(format!("topic {name}: partition {index} does not exist; the last one is {last}")))
     }
 
     fn handle(&self, queue: &Arc<Queue>) -> Partition {
-        Partition { queue: queue.clone(), store: self.store.clone() }
+        Partition { queue: Ok(queue.clone()), store: self.store.clone() }
     }
 }
 

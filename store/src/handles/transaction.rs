@@ -127,7 +127,7 @@ impl Transaction {
             let before = part.size();
             part.push(&record).map(|()| part.size() - before)
         })?;
-        self.first.get_or_insert_with(|| partition.log().partition().clone());
+        self.first.get_or_insert_with(|| partition.name().clone());
         Ok(())
     }
 
@@ -159,7 +159,7 @@ impl Transaction {
     pub fn delete_before(&mut self, partition: &Partition, offset: u64) -> Result<()> {
         self.change(partition, |part| {
             let before = part.size();
-            part.delete_before(deletion::check(&partition.queue, offset)?);
+            part.delete_before(deletion::check(partition.queue()?, offset)?);
             Ok(part.size() - before)
         })
     }
@@ -173,7 +173,7 @@ impl Transaction {
             first if first == offset => Ok(0),
             first => Err(Error::invalid(format!(
                 "{}: the transaction cannot expect both offset {first} and offset {offset}",
-                partition.log().dir().display()
+                partition.path().display()
             ))),
         })
     }
@@ -250,15 +250,16 @@ impl Transaction {
         change: impl FnOnce(&mut Part) -> Result<usize>,
     ) -> Result<()> {
         self.check_store(partition)?;
-        let added = part_of(&mut self.parts, &partition.queue).and_then(change);
+        let added = partition.queue().and_then(|queue| part_of(&mut self.parts, queue)).and_then(change);
         let added = self.note(added)?;
         self.grow(added)
     }
 
     fn check_store(&mut self, partition: &Partition) -> Result<()> {
         if !Arc::ptr_eq(&self.store, &partition.store) {
-            let path = partition.log().dir().display();
-            let foreign = format!("{path}: the partition belongs to another store than the transaction");
+            let path = partition.path();
+            let foreign =
+                format!("{}: the partition belongs to another store than the transaction", path.display());
             return self.note(Err(Error::invalid(foreign)));
         }
         self.failed.clone().map_or(Ok(()), Err)

@@ -38,7 +38,8 @@ impl Store {
     pub async fn topic_async(&self, name: &str) -> Result<Topic> {
         check_not_reserved(name)?;
         self.shared.catalog.worker.after_cancelled(Lane::Topics, name).await;
-        match self.shared.catalog.get(name).filter(|topic| topic.logs().take(1).any(|log| log.is_open())) {
+        let topic = self.shared.catalog.get(name).filter(|topic| topic.is_whole());
+        match topic.filter(|topic| topic.logs().take(1).any(|log| log.is_open())) {
             Some(state) => Ok(Topic { state, store: self.shared.clone() }),
             None => self.topic_with_async(name, TopicConfig::new()).await,
         }
@@ -54,7 +55,11 @@ impl Store {
         check_not_reserved(name)?;
         let (catalog, name) = (self.shared.catalog.clone(), name.to_owned());
         let subject = name.clone();
-        let configure = move || catalog.configure(&name, &config);
+        let configure = move || {
+            let topic = catalog.configure(&name, &config)?;
+            // `Topic::partition` then never blocks the caller's thread.
+            catalog.open_partitions(&topic).map(|()| topic)
+        };
         let state = self.shared.catalog.worker.change(Lane::Topics, subject, configure).await?;
         Ok(Topic { state, store: self.shared.clone() })
     }

@@ -11,7 +11,7 @@ use kseg_io_backends::{BackendSpec, Engine, Kind, StdBackend};
 use kseg_log::config::{ConfigOrigin, ConfigResolver, ConfigSources};
 use kseg_log::directory::{DirContents, parse_dir_name};
 use kseg_log::internal::inspect::{DirSnapshot, DirState, check_version};
-use kseg_log::internal::store::is_large_closed_store;
+use kseg_log::internal::store::is_closed_store;
 use kseg_log::runtime::{Scheduler, ThreadScheduler};
 use kseg_log::{LogConfig, LogDir, LogDirOptions};
 use kseg_repair::internal::unattended::{Accept, open_store, repair_store_into};
@@ -206,7 +206,7 @@ impl StoreBuilder {
     ///
     /// | Damage is found by | Response |
     /// |---|---|
-    /// | `open`, or the first use of a topic | The partition is repaired. After damage to a shared file, all partitions are read. |
+    /// | `open`, or the first use of a partition | The partition is repaired. After damage to a shared file, all partitions are read. |
     /// | A reader | It records the loss and continues. The next maintenance check rewrites the segment. |
     /// | Compaction or retention | The segment is rewritten, and the work continues. |
     ///
@@ -240,8 +240,8 @@ impl StoreBuilder {
 
     /// Creates the directory if necessary, locks it, recovers it and starts background tasks.
     ///
-    /// In a store with more than 64 partitions, a topic whose files have not changed since a clean shutdown is opened
-    /// when it is first used. After a clean shutdown, damage in its folder is reported only then. In a [backup](Store::backup),
+    /// In a store with more than 8 partitions, a partition whose files have not changed since a clean shutdown is opened
+    /// when it is first used. Damage in its folder may be reported only then. In a [backup](Store::backup),
     /// background retention and compaction start only after the first append, change of a topic or change of a position.
     ///
     /// A topic that has lost a file is unavailable until the file is back or the loss is accepted. A topic whose files
@@ -491,12 +491,14 @@ fn inspect(backend: &dyn Backend, path: &Path, may_create: bool, found: &mut Fin
         DirContents::Missing | DirContents::Empty | DirContents::Other if !may_create => {
             return refuse("there is no store here, and the options do not allow creating one");
         }
+        // The open checks the rest under its lock.
+        DirContents::DataDir if is_closed_store(backend, path) => return Ok(base_config()),
         DirContents::DataDir => {
             let snapshot = DirSnapshot::read(backend, path)?;
             found.is_live_copy = snapshot.state() == DirState::CopyOfOpen;
 
-            // This saves a visit to each folder. In a copy, one can belong to a topic that the other files do not list.
-            if is_large_closed_store(backend, &snapshot) || snapshot.state() == DirState::CopyOverOpen {
+            // In a copy, a folder can belong to a topic that the other files do not list.
+            if snapshot.state() == DirState::CopyOverOpen {
                 return Ok(base_config());
             }
             let resolver = ConfigResolver::read(backend, path, &ConfigSources::default())?;

@@ -56,7 +56,7 @@ impl Store {
     pub fn find_topic(&self, name: &str) -> Result<Option<Topic>> {
         let catalog = &self.shared.catalog;
         catalog.worker.wait_for_cancelled(Lane::Topics, name);
-        if catalog.get(name).is_none() {
+        if catalog.get(name).is_none_or(|topic| !topic.is_whole()) {
             catalog.wake(name)?;
         }
         Ok(catalog.get(name).map(|state| Topic { state, store: self.shared.clone() }))
@@ -141,12 +141,12 @@ impl Topic {
 impl Partition {
     /// Waits for the queued records. Unlike a flush, it leaves their failures to the caller that has appended them.
     pub fn commit_queued(&self) {
-        self.queue.commit_queued();
+        self.queue.iter().for_each(|queue| queue.commit_queued());
     }
 
     /// Makes the records below `offset` durable, unless they are.
     pub fn sync_below(&self, offset: u64) -> Result<()> {
-        if self.is_durable_below(offset) { Ok(()) } else { Ok(self.log().ensure_durable()?) }
+        if self.is_durable_below(offset) { Ok(()) } else { Ok(self.log()?.ensure_durable()?) }
     }
 }
 

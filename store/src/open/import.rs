@@ -125,7 +125,7 @@ impl Import {
             names.write(&root.join(deletion_marker::name(name, id)), &[], true)?;
             names.sync_dir(root)
         })?;
-        catalog.load(name, &topic)?;
+        catalog.load(name, &topic, &Default::default())?;
         catalog.dir.checkpoint()?;
 
         let mut positions = Vec::new();

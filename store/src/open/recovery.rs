@@ -8,7 +8,7 @@ use std::sync::Arc;
 use kseg_format::Uuid;
 use kseg_io_backends::Entry;
 use kseg_log::TopicPartition;
-use kseg_log::directory::LoadOptions;
+use kseg_log::directory::{LoadOptions, Topic as TopicEntry};
 use kseg_log::internal::store::{ErrorClass, ensure_all_durable, is_permission_denied};
 
 use crate::handles::store::Shared;
@@ -18,8 +18,13 @@ use crate::topics::catalog::{EXTRA_FOLDER, LOAD_THREADS};
 use crate::topics::config::are_lost;
 use crate::topics::dormant::Dormant;
 use crate::topics::positions::TOPIC;
+use crate::upkeep::maintenance::is_managed;
 use crate::write::queue::OnDamage;
 use crate::{Backend, Error, RecoveryReport, Result};
+
+/// The size of a store, in partitions, up to which the topics with retention or compaction are opened at once. A program that
+/// ends before the first maintenance run then still applies their limits.
+const MANAGED_AT_ONCE_MAX: usize = 64;
 
 /// Loads the topics. Those that are unwritable or lack space become unavailable. So do those with lost files, unless the caller
 /// `repairs_losses` and needs the error. `entries` are those of the store's directory.
@@ -38,7 +43,11 @@ pub(crate) fn recover(
     let (present, survey) = dir.contents_at_open()?;
     let topics = survey.failed.into_iter().next().map_or(Ok(survey.topics), |(_, error)| Err(error));
     // An archive uploads all topics at once.
-    let untouched = if store.catalog.archive.is_some() { BTreeMap::new() } else { dir.find_untouched()? };
+    let mut untouched = if store.catalog.archive.is_some() { BTreeMap::new() } else { dir.find_untouched()? };
+    if present.len() <= MANAGED_AT_ONCE_MAX {
+        untouched.retain(|one, _| dir.config_of(&one.topic).is_ok_and(|config| !is_managed(&config, false)));
+    }
+
     let mut dormant = BTreeMap::new();
     for (name, entry) in topics.iter().flatten().filter(|(name, _)| *name != TOPIC) {
         let logs =
@@ -52,10 +61,20 @@ pub(crate) fn recover(
     dormant.retain(|name, topic| {
         topic.id != Uuid::ZERO && !dir.is_broker_topic(name) && !store.catalog.is_deleted(name)
     });
+    // A topic that is opened now starts with its first partition, and with those that have changed.
+    untouched.retain(|one, _| {
+        let entry = || topics.as_ref().ok()?.get(&one.topic);
+        let is_own = |entry: &TopicEntry| entry.id != Uuid::ZERO && one.partition < entry.partitions;
+        one.partition > 0
+            && !dormant.contains_key(&one.topic)
+            && entry().is_some_and(is_own)
+            && !dir.is_broker_topic(&one.topic)
+    });
     let present: BTreeSet<_> = present.into_iter().collect();
     let mut needed = present.clone();
     needed.extend(dir.claimed_logs().into_iter().map(|(partition, _)| partition));
-    let needed: Vec<_> = needed.into_iter().filter(|one| !dormant.contains_key(&one.topic)).collect();
+    needed.retain(|one| !dormant.contains_key(&one.topic) && !untouched.contains_key(one));
+    let needed = Vec::from_iter(needed);
     let options = LoadOptions { threads: LOAD_THREADS, ..LoadOptions::default() };
     let mut loaded = dir.load_partitions(&needed, options)?;
     let mut warnings = Vec::new();
@@ -116,7 +135,7 @@ pub(crate) fn recover(
             store.catalog.add_dormant(name.clone(), topic);
             continue;
         }
-        let topic = match store.catalog.load(name, entry) {
+        let topic = match store.catalog.load(name, entry, &untouched) {
             // Only the other topics can free the space that its missing partitions need.
             Err(error) if error.is_disk_full() && name != TOPIC => {
                 warnings.push(format!("topic {name} is unavailable: {error}"));

@@ -167,8 +167,9 @@ impl Consumer {
     /// Counts the lag of a starting consumer as done if it has no record. Keeps nothing that it reads.
     async fn pass_lost_tails(&mut self) {
         // A start must not wait for an archive.
-        let is_local =
-            |member: &Member| member.done >= member.partition.log().log_start_offset().get().unsigned_abs();
+        let is_local = |member: &Member| {
+            member.partition.log().is_ok_and(|log| member.done >= log.log_start_offset().get().unsigned_abs())
+        };
         if self.lag() == 0 || !self.members.values().all(is_local) {
             return;
         }

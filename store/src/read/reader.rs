@@ -33,7 +33,7 @@ impl Partition {
     /// [`Error::OffsetOutOfRange`] if `offset` is before the start or after the end of the partition.
     /// [`Error::Closed`] if the store is closed or the topic was deleted.
     pub fn read_from(&self, offset: u64) -> Result<Reader> {
-        let cursor = Cursor::open(self, offset)?.until(Some(self.log().readable_end(Isolation::Committed)));
+        let cursor = Cursor::open(self, offset)?.until(Some(self.log()?.readable_end(Isolation::Committed)));
         Ok(Reader::new(cursor, Some(self.clone())))
     }
 
@@ -58,20 +58,20 @@ impl Partition {
     /// Fails if the store is closed or the search cannot read a file.
     pub fn read_since(&self, time: SystemTime) -> Result<Reader> {
         let time = to_timestamp(time);
+        let queue = self.queue()?;
         loop {
-            let (start, local_start) = (self.start_offset(), self.log().log_start_offset());
+            let (start, local_start) = (self.start_offset(), queue.log().log_start_offset());
             let search = || {
-                let archived =
-                    self.queue.offload.as_ref().map_or(Ok(None), |offload| offload.find_time(time))?;
+                let archived = queue.offload.as_ref().map_or(Ok(None), |offload| offload.find_time(time))?;
                 let local =
-                    || self.log().records_since(time, Isolation::Committed).map(|found| found.next_offset());
+                    || queue.log().records_since(time, Isolation::Committed).map(|found| found.next_offset());
                 self.read_from(archived.map_or_else(local, Ok)?.get().cast_unsigned())
             };
             match search() {
                 // Retention has removed the record, or moved it to the part that was searched first.
                 Err(_) if self.start_offset() != start => {}
                 Err(error) if error.kind() == crate::ErrorKind::Corrupt => return self.scan_since(time),
-                Ok(_) if self.queue.offload.is_some() && self.log().log_start_offset() != local_start => {}
+                Ok(_) if queue.offload.is_some() && queue.log().log_start_offset() != local_start => {}
                 reader => return reader,
             }
         }
@@ -110,7 +110,7 @@ impl Partition {
     /// The same as [`get`](Self::get).
     pub async fn get_async(&self, offset: u64) -> Result<Option<StoredRecord>> {
         let found =
-            try_record_async(self.log(), to_offset(offset), |record| RecordRef(record).try_copy()).await;
+            try_record_async(self.log()?, to_offset(offset), |record| RecordRef(record).try_copy()).await;
         if let Some(Ok(record)) = found {
             return Ok(Some(record));
         }
@@ -125,7 +125,7 @@ impl Partition {
     /// Creates a cursor that ends with the partition, so that it also reports lost records that no other one follows.
     fn lookup_cursor(&self, offset: u64) -> Result<Cursor> {
         let cursor = Cursor::of(self, offset, None)?;
-        Ok(cursor.until(Some(self.log().readable_end(Isolation::Committed))))
+        Ok(cursor.until(Some(self.log()?.readable_end(Isolation::Committed))))
     }
 
     /// Returns the first record at or after `offset`, if there is one now.
@@ -150,7 +150,7 @@ impl Partition {
     /// The same as [`get`](Self::get).
     pub fn get_with<T>(&self, offset: u64, f: impl FnOnce(RecordRef<'_>) -> T) -> Result<Option<T>> {
         let (mut buffer, mut scratch) = (with_local(&BUFFER, Cell::take), Vec::new());
-        let result = match self.log().try_record_at(to_offset(offset), &mut buffer, &mut scratch) {
+        let result = match self.log()?.try_record_at(to_offset(offset), &mut buffer, &mut scratch) {
             Some(record) => Ok(Some(f(RecordRef(record)))),
             None => record_at(offset, self.lookup_cursor(offset), f),
         };

@@ -13,14 +13,13 @@ use kseg_cleaner::internal::Waiting;
 use kseg_format::Uuid;
 use kseg_io_backends::Entry;
 use kseg_io_backends::internal::as_background;
-use kseg_log::directory::LoadOptions;
-use kseg_log::internal::own_files::{POSITIONS_TOPIC, deletion_marker};
-use kseg_log::internal::store::{StoreDir, StoreLog, sync_folders};
+use kseg_log::directory::{LoadOptions, Topic as TopicEntry};
+use kseg_log::internal::own_files::deletion_marker;
+use kseg_log::internal::store::{StoreDir, sync_folders};
 use kseg_log::runtime::Scheduler;
 use kseg_log::{Log, LogConfig, TopicPartition};
 
 use crate::space::alarm::SpaceAlarm;
-use crate::space::offload::Offload;
 use crate::space::remote::{DELETED_TOPIC_PREFIX, Remote};
 use crate::space::removals::{self, Removing};
 use crate::space::reserve::{Permit, Reserve};
@@ -28,10 +27,11 @@ use crate::sync::{Mutex, OnceLock};
 use crate::tasks::background_errors::BackgroundErrors;
 use crate::tasks::worker::Worker;
 use crate::topics::config::{Settings, pairs};
-use crate::topics::dormant::Dormant;
+use crate::topics::dormant::{Dormant, Untouched};
 use crate::topics::partitioner::Partitioner;
 use crate::topics::retention::segment_size_for_retention;
-use crate::write::queue::{Cleanup, Committer, Limits, Queue};
+use crate::topics::slot::PartitionSlot;
+use crate::write::queue::{Committer, Limits, Queue};
 use crate::{Backend, Durability, Error, Result, TopicConfig};
 
 /// The problem with a folder such as `orders-20250101`, after the place.
@@ -56,7 +56,7 @@ pub(crate) struct Catalog {
     pub(crate) worker: Worker,
     pub(crate) archive: Option<Arc<dyn Remote>>,
     pub(crate) limits: Limits,
-    /// Whether the catalog is closed. Held while a topic is created, altered or deleted.
+    /// Whether the catalog is closed. Held while a topic is created, altered or deleted, or a partition is opened.
     pub(crate) closed: Mutex<bool>,
     /// The marker of each topic whose deletion is not finished. Changed only while `closed` is held.
     deleted: Mutex<BTreeMap<String, PathBuf>>,
@@ -82,8 +82,8 @@ pub(crate) struct Topics {
 pub(crate) struct TopicState {
     pub(crate) name: String,
     pub(crate) id: Uuid,
-    /// The queues by partition index. A topic that was not created by a store may have gaps.
-    pub(crate) queues: BTreeMap<u32, Arc<Queue>>,
+    /// The partitions by index. The first one is open. A topic that was not created by a store may have gaps.
+    pub(crate) slots: BTreeMap<u32, PartitionSlot>,
     pub(crate) partitioner: Partitioner,
     pub(crate) settings: Mutex<Settings>,
     /// Whether a change of the settings has failed, so that the files or the queues may have other ones.
@@ -91,8 +91,25 @@ pub(crate) struct TopicState {
 }
 
 impl TopicState {
-    pub(crate) fn logs(&self) -> impl Iterator<Item = &StoreLog> {
-        self.queues.values().map(|queue| queue.log())
+    fn apply_settings(&self) -> Result<()> {
+        self.queues().try_for_each(|queue| self.apply_settings_to(queue))?;
+        // Records that were acknowledged under a weaker setting are already visible.
+        Ok(self.logs().try_for_each(|log| log.ensure_durable())?)
+    }
+
+    pub(super) fn apply_settings_to(&self, queue: &Arc<Queue>) -> Result<()> {
+        let config = queue.log().config();
+        if let size @ Some(_) = segment_size_for_retention(&config, queue.offload.is_some()) {
+            queue
+                .log()
+                .update_config(LogConfig { internal_segment_bytes: size, ..LogConfig::clone(&config) })?;
+        }
+
+        let cap = crate::topics::config::cap(&self.settings.lock());
+        let durability = Durability::of(&self.settings.lock());
+        queue.set_cap(cap);
+        queue.set_durable(durability == Durability::Sync);
+        Ok(())
     }
 }
 
@@ -147,19 +164,35 @@ impl Catalog {
     pub(crate) fn topic_of(&self, log: &Arc<Log>) -> Option<Arc<TopicState>> {
         let TopicPartition { topic, partition, .. } = log.partition();
         let topic = self.get(topic)?;
-        Arc::ptr_eq(topic.queues.get(&partition.unsigned_abs())?.log(), log).then_some(topic)
+        Arc::ptr_eq(topic.queue(partition.unsigned_abs())?.log(), log).then_some(topic)
     }
 
     pub(crate) fn closed_error(&self) -> Error {
         Error::Closed { path: self.dir.path().to_owned() }
     }
 
-    /// Opens the partitions of a topic that exists in the directory.
-    pub(crate) fn load(&self, name: &str, entry: &kseg_log::directory::Topic) -> Result<Arc<TopicState>> {
-        Ok(self.publish(self.open_topic(name, entry)?))
+    /// Opens a topic that exists in the directory. The partitions for which `untouched` has a state stay closed.
+    pub(crate) fn load(
+        &self,
+        name: &str,
+        entry: &TopicEntry,
+        untouched: &Untouched,
+    ) -> Result<Arc<TopicState>> {
+        Ok(self.publish(self.open_topic(name, entry, untouched)?))
     }
 
-    fn open_topic(&self, name: &str, entry: &kseg_log::directory::Topic) -> Result<Arc<TopicState>> {
+    /// Opens a topic that is dormant, or whose creation has failed halfway.
+    pub(super) fn load_dormant(&self, name: &str, entry: &TopicEntry) -> Result<Arc<TopicState>> {
+        let topics = self.topics.lock();
+        let intact = topics.dormant.get(name).filter(|topic| !topic.failed_in_recovery);
+        let later_logs = intact.into_iter().flat_map(|topic| (0..).zip(&topic.logs).skip(1));
+        let untouched = later_logs.map(|(index, log)| (TopicPartition::new(name, index), *log)).collect();
+        drop(topics);
+
+        self.load(name, entry, &untouched)
+    }
+
+    fn open_topic(&self, name: &str, entry: &TopicEntry, untouched: &Untouched) -> Result<Arc<TopicState>> {
         // Only a topic created in this directory is known to own all of its partitions.
         let partitions: Box<dyn Iterator<Item = _>> =
             if !TopicConfig::owns_all_partitions(entry) || self.dir.is_broker_topic(name) {
@@ -168,42 +201,38 @@ impl Catalog {
                 Box::new((0..entry.partitions).map(|index| TopicPartition::new(name, index)))
             };
         let was_dormant = self.topics.lock().dormant.contains_key(name);
-        if was_dormant && (2..=TopicConfig::MAX_PARTITIONS).contains(&entry.partitions.unsigned_abs()) {
+        let is_plausible = (2..=TopicConfig::MAX_PARTITIONS).contains(&entry.partitions.unsigned_abs());
+        if was_dormant && untouched.is_empty() && is_plausible {
             let all: Vec<_> = (0..entry.partitions).map(|index| TopicPartition::new(name, index)).collect();
             // The loop below reports a partition that fails.
             self.dir
                 .load_partitions(&all, LoadOptions { threads: LOAD_THREADS, ..LoadOptions::default() })?;
         }
-        let mut queues = BTreeMap::new();
-        let mut records = 0_usize;
+
+        let mut slots = BTreeMap::new();
         for partition in partitions {
-            let log = if was_dormant {
-                self.get_dormant(&partition)?
-            } else {
-                self.dir.get_or_create(&partition)?
+            let slot = match untouched.get(&partition) {
+                Some(closed) => PartitionSlot::unopened(*closed),
+                None if was_dormant => {
+                    PartitionSlot::opened(self.new_queue(self.get_dormant(&partition)?, entry.id)?)
+                }
+                None => PartitionSlot::opened(self.new_queue(self.dir.get_or_create(&partition)?, entry.id)?),
             };
-            // After a crash the high watermark is stale, and records may be only in the page cache.
-            log.ensure_durable()?;
-            log.advance_high_watermark(log.log_end_offset());
-            records = records.wrapping_add(log.appended_end().get() as usize);
-            let offload = Offload::open(&log, entry.id, self.archive.as_ref())?;
-            // Saving a position never slows down, because a consumer may be about to free space.
-            let compaction = if name == POSITIONS_TOPIC { None } else { self.compaction.get().cloned() };
-            let cleanup = Cleanup { compaction, alarm: Arc::clone(&self.alarm) };
-            let (timer, committer) = (self.timer.clone(), self.committer.clone());
-            let queue = Queue::new(log, timer, committer, self.limits, offload, cleanup);
-            queue.damage.load(queue.log());
-            queues.insert(partition.partition.unsigned_abs(), queue);
+            slots.insert(partition.partition.unsigned_abs(), slot);
         }
+
+        let end =
+            |slot: &PartitionSlot| slot.queue().map_or(slot.closed.end, |queue| queue.log().appended_end());
+        let records = slots.values().map(|slot| end(slot).get() as usize).fold(0, usize::wrapping_add);
         let topic = Arc::new(TopicState {
             name: name.to_owned(),
             id: entry.id,
-            queues,
+            slots,
             partitioner: Partitioner::new(entry.partitions.unsigned_abs(), records),
             settings: Mutex::new(entry.config.clone()),
             is_in_doubt: Mutex::new(false),
         });
-        self.apply_settings(&topic)?;
+        topic.apply_settings()?;
         Ok(topic)
     }
 
@@ -214,7 +243,7 @@ impl Catalog {
         topics.open.insert(name.to_owned(), topic.clone());
         topics.failed.remove(name);
         if topics.dormant.remove(name).is_none() {
-            *self.partitions.lock() += topic.queues.len();
+            *self.partitions.lock() += topic.slots.len();
         }
         topic
     }
@@ -233,17 +262,20 @@ impl Catalog {
         let topic = match self.get(name) {
             Some(topic) => topic,
             None => match self.dir.topic(name)? {
-                // The topic is dormant, or an earlier creation failed halfway.
-                Some(entry) => self.load(name, &entry)?,
+                Some(entry) => self.load_dormant(name, &entry)?,
                 None => return self.create(name, config),
             },
         };
         config.partition_count(name, Some(topic.partitioner.count()))?;
         let old = topic.settings.lock().clone();
         let new = config.merge(name, old.clone(), || self.compacts(name))?;
+        if new != old {
+            // Maintenance applies the new limits only to open partitions.
+            self.fill_slots(&topic)?;
+        }
         if new != old
             && new.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
-            && topic.queues.values().any(|queue| queue.has_offloaded_records())
+            && topic.queues().any(|queue| queue.has_offloaded_records())
         {
             return Err(Error::invalid(format!(
                 "topic {name}: cannot enable compaction, because older records are only in the archive"
@@ -255,7 +287,7 @@ impl Catalog {
             let set = pairs(&new).filter(|&(key, value)| old.get(key).is_none_or(|old| old != value));
             let unset = old.keys().map(String::as_str).filter(|&key| !new.contains_key(key));
             *topic.settings.lock() = self.dir.alter_topic(name, set, unset)?.config;
-            self.apply_settings(&topic)?;
+            topic.apply_settings()?;
             *topic.is_in_doubt.lock() = false;
         }
         Ok(topic)
@@ -268,7 +300,7 @@ impl Catalog {
         let grown = self.reserve.resize(self.partition_count() + count.unsigned_abs() as usize);
         let created = grown.map_err(Error::storage).and_then(|()| {
             let entry = self.dir.create_topic(name, count, pairs(&settings))?;
-            let topic = self.open_topic(name, &entry)?;
+            let topic = self.open_topic(name, &entry, &Untouched::new())?;
             // Without a segment, read-only readers would miss journalled records.
             sync_folders(topic.logs())?;
             Ok(self.publish(topic))
@@ -320,7 +352,7 @@ impl Catalog {
 
     /// Waits until the records that are queued now are visible or have failed.
     pub(crate) fn commit_queued(&self) {
-        self.topics().iter().flat_map(|topic| topic.queues.values()).for_each(|queue| queue.commit_queued());
+        self.topics().iter().flat_map(|topic| topic.queues()).for_each(|queue| queue.commit_queued());
     }
 
     /// Adapts the reserve to the partitions. An append reports it if the reserve stays short.
@@ -352,23 +384,6 @@ impl Catalog {
         self.dir.config_of(name).is_ok_and(|config| config.cleanup_policy.compact)
     }
 
-    fn apply_settings(&self, topic: &TopicState) -> Result<()> {
-        let durability = Durability::of(&topic.settings.lock());
-        let cap = crate::topics::config::cap(&topic.settings.lock());
-        for queue in topic.queues.values() {
-            let config = queue.log().config();
-            if let size @ Some(_) = segment_size_for_retention(&config, queue.offload.is_some()) {
-                queue
-                    .log()
-                    .update_config(LogConfig { internal_segment_bytes: size, ..LogConfig::clone(&config) })?;
-            }
-            queue.set_cap(cap);
-            queue.set_durable(durability == Durability::Sync);
-        }
-        // Records that were acknowledged under a weaker setting are already visible.
-        Ok(topic.logs().try_for_each(|log| log.ensure_durable())?)
-    }
-
     /// Deletes a topic. Its folders keep their space until [`remove_folders`](Self::remove_folders) gets the first result.
     ///
     /// That step takes longest, and excludes no other call.
@@ -390,9 +405,9 @@ impl Catalog {
         }
         let dormant = self.topics.lock().dormant.get(name).map(|topic| (topic.id, topic.logs.len()));
         let open = self.get(name);
-        match dormant.or(open.as_ref().map(|topic| (topic.id, topic.queues.len()))) {
+        match dormant.or(open.as_ref().map(|topic| (topic.id, topic.slots.len()))) {
             Some((id, partitions)) => {
-                if open.iter().flat_map(|topic| topic.queues.values()).any(|queue| queue.offload.is_some()) {
+                if open.iter().flat_map(|topic| topic.queues()).any(|queue| queue.offload.is_some()) {
                     // The archive keeps a topic that is merely missing. It ignores this file while the topic exists.
                     let request = self.dir.path().join(format!("{DELETED_TOPIC_PREFIX}{id}"));
                     let _permit = Permit::new();
@@ -407,7 +422,7 @@ impl Catalog {
                     drop(topics);
                     *self.partitions.lock() -= partitions;
                     // Errors concern only the records being deleted.
-                    drop(Queue::close_all(open.iter().flat_map(|topic| topic.queues.values())));
+                    drop(Queue::close_all(open.iter().flat_map(|topic| topic.queues())));
                 }
                 marked?;
             }
@@ -511,7 +526,7 @@ impl Catalog {
         *self.closed.lock() = true;
         self.topics.lock().is_closed = true;
         removals::all(&self.dir);
-        let mut errors = Queue::close_all(self.topics().iter().flat_map(|topic| topic.queues.values()));
+        let mut errors = Queue::close_all(self.topics().iter().flat_map(|topic| topic.queues()));
         self.reserve.stop();
         // The records are durable now. If the rest does not fit on the disk, the next open runs recovery.
         let failure = |error: kseg_log::Error| self.unless_disk_full(Err(error.into())).err();

@@ -1,16 +1,21 @@
 //! Topics that have not changed since a clean shutdown. The catalog opens them when they are first used.
 //!
 //! A large store that was closed cleanly trusts its manifest, and checks a topic's files on first use. A visit to each
-//! folder would make every open pay for all topics.
+//! folder would make every open pay for all topics. Only the first partition is opened with its topic; see [`slot`](super::slot).
+
+use std::collections::BTreeMap;
 
 use kseg_format::Uuid;
+use kseg_log::TopicPartition;
 use kseg_log::diagnostics::LoadReport;
 use kseg_log::internal::store::{ClosedLog, StoreLog};
-use kseg_log::{Isolation, TopicPartition};
 
-use crate::topics::catalog::Catalog;
+use crate::topics::catalog::{Catalog, Topics};
 use crate::write::queue::OnDamage;
 use crate::{Error, ErrorKind, Result};
+
+/// The partitions that need not be opened yet, with their state at the last clean shutdown.
+pub(crate) type Untouched = BTreeMap<TopicPartition, ClosedLog>;
 
 /// A topic whose logs are not open.
 #[derive(Clone)]
@@ -45,9 +50,7 @@ impl Catalog {
     pub(crate) fn end_offset(&self, name: &str, id: &str, index: u32) -> Option<u64> {
         let topics = self.topics.lock();
         let (found, end) = match (topics.open.get(name), topics.dormant.get(name)) {
-            (Some(topic), _) => {
-                (topic.id, topic.queues.get(&index)?.log().readable_end(Isolation::HighWatermark))
-            }
+            (Some(topic), _) => (topic.id, topic.slots.get(&index)?.end_offset()),
             (None, dormant) => (dormant?.id, dormant?.logs.get(index as usize)?.end),
         };
         (found.to_string() == id).then_some(end.get().unsigned_abs())
@@ -58,7 +61,7 @@ impl Catalog {
         let index = partition.partition.unsigned_abs();
         let topics = self.topics.lock();
 
-        let open = || Some(topics.open.get(&partition.topic)?.queues.get(&index)?.start_offset());
+        let open = || Some(topics.open.get(&partition.topic)?.slots.get(&index)?.start_offset());
         let dormant = || Some(topics.dormant.get(&partition.topic)?.logs.get(index as usize)?.start);
         open().or_else(dormant).map_or(0, |start| start.get().unsigned_abs())
     }
@@ -72,16 +75,29 @@ impl Catalog {
         self.failure(name).is_some()
     }
 
+    fn has_failed_partition(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|topic| topic.unopened().any(|(_, slot)| slot.failure().is_some()))
+    }
+
     /// Registers a topic without opening its logs.
     pub(crate) fn add_dormant(&self, name: String, topic: Dormant) {
         *self.partitions.lock() += topic.logs.len();
         self.topics.lock().dormant.insert(name, topic);
     }
 
-    /// Returns the names of the dormant topics that `select` accepts.
-    pub(crate) fn dormant(&self, select: impl Fn(&str, &Dormant) -> bool) -> Vec<String> {
-        let dormant = self.topics.lock().dormant.clone();
-        dormant.into_iter().filter(|(name, topic)| select(name, topic)).map(|(name, _)| name).collect()
+    /// Returns the names of the topics with an unopened partition that `select` accepts.
+    ///
+    /// `select` also gets the topic's name, and whether recovery has failed to open the topic.
+    pub(crate) fn with_unopened(&self, select: impl Fn(&str, &ClosedLog, bool) -> bool) -> Vec<String> {
+        let Topics { open, dormant, .. } = self.topics.lock().clone();
+
+        let dormant = dormant
+            .into_iter()
+            .filter(|(name, topic)| topic.logs.iter().any(|log| select(name, log, topic.failed_in_recovery)));
+        let open = open
+            .into_iter()
+            .filter(|(name, topic)| topic.unopened().any(|(_, slot)| select(name, &slot.closed, false)));
+        dormant.map(|(name, _)| name).chain(open.map(|(name, _)| name)).collect()
     }
 
     /// Opens a log of a dormant topic. The store's recovery report is complete, so damage is a background error.
@@ -91,7 +107,7 @@ impl Catalog {
         })
     }
 
-    fn open_dormant(&self, partition: &TopicPartition) -> Result<StoreLog> {
+    pub(super) fn open_dormant(&self, partition: &TopicPartition) -> Result<StoreLog> {
         let folder = self.dir.path().join(partition.to_string());
         let mut warnings = Vec::new();
         let failed_in_recovery =
@@ -129,17 +145,17 @@ impl Catalog {
         }
     }
 
-    /// Opens all dormant topics. No topic becomes dormant afterwards.
+    /// Opens all partitions. None is closed again while its topic exists.
     pub(crate) fn wake_all(&self) -> Result<()> {
-        self.dormant(|_, _| true).iter().try_for_each(|name| self.wake(name))
+        self.with_unopened(|_, _, _| true).iter().try_for_each(|name| self.wake(name))
     }
 
-    /// Opens the dormant topics that can be opened. Returns the cause for one that cannot.
+    /// Opens the partitions that can be opened. Returns the cause for a topic that cannot be opened whole.
     pub(crate) fn wake_available(&self) -> Result<Option<String>> {
         let mut cause = None;
-        for name in self.dormant(|_, _| true) {
+        for name in self.with_unopened(|_, _, _| true) {
             match self.wake(&name) {
-                Err(error) if self.is_unavailable(&name) => {
+                Err(error) if self.is_unavailable(&name) || self.has_failed_partition(&name) => {
                     cause = Some(format!("topic {name} is unavailable: {error}"))
                 }
                 woken => woken?,
@@ -148,7 +164,7 @@ impl Catalog {
         Ok(cause)
     }
 
-    /// Opens a topic if it is dormant.
+    /// Opens all partitions of a topic, if it exists.
     pub(crate) fn wake(&self, name: &str) -> Result<()> {
         let closed = self.closed.lock();
         if *closed {
@@ -156,8 +172,8 @@ impl Catalog {
         }
         let is_dormant = self.topics.lock().dormant.contains_key(name);
         if is_dormant && let Some(entry) = self.dir.topic(name)? {
-            self.load(name, &entry)?;
+            self.load_dormant(name, &entry)?;
         }
-        Ok(())
+        self.get(name).map_or(Ok(()), |topic| self.fill_slots(&topic))
     }
 }

@@ -252,7 +252,7 @@ impl Positions {
 
         let queue = ensure_queue(catalog)?;
         let _retiring = self.retiring.lock();
-        for &index in topic.queues.keys().rev() {
+        for &index in topic.slots.keys().rev() {
             // A first save passes through these states in this order.
             let key = key_of(Slot::Partition(index));
             if self.owners.is_owned(&key)
@@ -277,7 +277,7 @@ impl Positions {
     /// Durably removes a key. Returns whether it existed.
     fn remove(self: &Arc<Self>, catalog: &Catalog, key: &str) -> Result<bool> {
         // A cancelled save may still be queued, and a failed one may be stored.
-        let is_in_doubt = catalog.get(TOPIC).is_some_and(|topic| topic.queues.values().any(Queue::settle));
+        let is_in_doubt = catalog.get(TOPIC).is_some_and(|topic| topic.queues().any(Queue::settle));
 
         let existed = self.get(key)?.is_some();
         let remove_from_topic = || {
@@ -305,7 +305,7 @@ impl Positions {
 /// Returns an `Ack` for the last commit in flight for whose saves `select` is true.
 pub(crate) fn pending_save(catalog: &Catalog, select: impl Fn(&Saves) -> bool) -> Ack {
     let internal = catalog.get(TOPIC);
-    internal.and_then(|topic| topic.queues.get(&0)?.pending_save(select)).unwrap_or_else(Ack::empty)
+    internal.and_then(|topic| topic.queue(0)?.pending_save(select)).unwrap_or_else(Ack::empty)
 }
 
 pub(crate) fn wait_for_all(acks: Vec<Result<Ack>>) -> Result<()> {
@@ -329,5 +329,5 @@ pub(crate) fn create(catalog: &Catalog) -> Result<Arc<TopicState>> {
 pub(crate) fn first_queue(internal: &TopicState) -> Result<Arc<Queue>> {
     let missing =
         || Error::with_kind(crate::ErrorKind::Corrupt, format!("the partition {TOPIC}-0 is missing"));
-    internal.queues.get(&0).cloned().ok_or_else(missing)
+    internal.queue(0).cloned().ok_or_else(missing)
 }

@@ -122,8 +122,7 @@ impl PassHost<'_> {
 impl Host for PassHost<'_> {
     fn around_round(&self, log: &Arc<Log>, round: &mut dyn FnMut()) {
         let topic = self.catalog.topic_of(log);
-        let queue =
-            topic.as_ref().and_then(|topic| topic.queues.get(&log.partition().partition.unsigned_abs()));
+        let queue = topic.as_ref().and_then(|topic| topic.queue(log.partition().partition.unsigned_abs()));
 
         if let Some(topic) = &topic {
             log.keep_tombstones_from(self.lowest_position(topic, log));

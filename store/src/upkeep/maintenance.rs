@@ -27,6 +27,7 @@ use std::time::Duration;
 use kseg_cleaner::{Manager, ManagerOptions};
 use kseg_format::{Offset, Uuid};
 use kseg_io_backends::internal::as_background;
+use kseg_log::internal::store::ClosedLog;
 use kseg_log::internal::store::{ErrorClass, StoreLog};
 use kseg_log::runtime::{Scheduler, SystemClock};
 use kseg_log::{LogConfig, TopicPartition};
@@ -36,7 +37,6 @@ use super::repair::{Repairs, repair_known};
 use crate::space::reserve::Permit;
 use crate::sync::{AtomicBool, Instant, Mutex, Ordering};
 use crate::topics::catalog::Catalog;
-use crate::topics::dormant::Dormant;
 use crate::topics::positions::{self, Positions};
 use crate::topics::retention::{SEGMENTS_PER_LIMIT, retention_limits};
 use crate::upkeep::deletion;
@@ -220,7 +220,7 @@ impl Maintenance {
     }
 
     fn queues(&self) -> Vec<Arc<Queue>> {
-        self.catalog.topics().iter().flat_map(|topic| topic.queues.values().cloned()).collect()
+        self.catalog.topics().iter().flat_map(|topic| topic.queues().cloned()).collect()
     }
 
     /// Searches for the damage that has stopped a backup, and returns whether the store's options allowed a repair.
@@ -268,9 +268,9 @@ impl Maintenance {
             errors.extend(self.catalog.finish_deletions().err());
             errors.extend(self.catalog.resume_repairs());
         }
-        if work == Work::All && !state.has_woken {
-            let failed = self.wake_managed();
-            state.has_woken = failed.is_empty();
+        if !state.has_woken {
+            let failed = self.wake_managed(work);
+            state.has_woken = work == Work::All && failed.is_empty();
             errors.extend(failed);
         }
 
@@ -289,7 +289,7 @@ impl Maintenance {
         let mut has_news = false;
         for (partition, error) in failed.iter().filter(|(_, error)| error.kind() == ErrorKind::Corrupt) {
             let Some(topic) = self.catalog.get(&partition.topic) else { continue };
-            let Some(queue) = topic.queues.get(&partition.partition.unsigned_abs()) else { continue };
+            let Some(queue) = topic.queue(partition.partition.unsigned_abs()) else { continue };
 
             // After a failed search, the next compaction must meet the damage again.
             let searched = state.repairs.search(queue, error);
@@ -392,7 +392,7 @@ impl Maintenance {
 
         state.repairs.forget_deleted(&self.catalog);
         for topic in self.catalog.topics() {
-            for queue in topic.queues.values() {
+            for queue in topic.queues() {
                 let log = queue.log();
                 if work == Work::Limits && !is_managed(&log.config(), queue.offload.is_some()) {
                     continue;
@@ -485,7 +485,7 @@ impl Maintenance {
     fn note_outcomes(&self, failed: &[(TopicPartition, Error)]) {
         let failed: BTreeMap<_, _> = failed.iter().map(|(partition, error)| (partition, error)).collect();
         let skipped: BTreeMap<_, _> = self.manager.uncleanable().into_iter().collect();
-        for queue in self.catalog.topics().iter().flat_map(|topic| topic.queues.values()) {
+        for queue in self.catalog.topics().iter().flat_map(|topic| topic.queues()) {
             let partition = queue.log().partition();
             let error = failed.get(partition).copied();
             if error.is_some() || !skipped.contains_key(partition) {
@@ -498,22 +498,25 @@ impl Maintenance {
         }
     }
 
-    /// Opens the dormant topics that have records for retention or compaction, or deleted ones to free.
-    fn wake_managed(&self) -> Vec<Error> {
-        let needs_work = |name: &str, topic: &Dormant| {
+    /// Opens the partitions of the topics that have records for retention or compaction, or deleted ones to free.
+    ///
+    /// The run at a shutdown leaves out the dormant topics, so that its cost does not grow with the store.
+    fn wake_managed(&self, work: Work) -> Vec<Error> {
+        let needs_work = |name: &str, log: &ClosedLog, failed_in_recovery: bool| {
             let is_managed =
                 || self.catalog.dir.config_of(name).map_or(true, |config| is_managed(&config, false));
-            topic.logs.iter().any(|log| log.has_deleted)
-                || (topic.logs.iter().any(|log| log.size > 0) && is_managed())
+            let is_included = !failed_in_recovery && (work == Work::All || self.catalog.get(name).is_some());
+            is_included && (log.has_deleted || (log.size > 0 && is_managed()))
         };
-        let names = self.catalog.dormant(|name, topic| !topic.failed_in_recovery && needs_work(name, topic));
-        let wanted = names.iter().take_while(|_| !self.is_stopping.load(Ordering::Relaxed));
+        let names = self.catalog.with_unopened(needs_work);
+        let wanted =
+            names.iter().take_while(|_| work == Work::Limits || !self.is_stopping.load(Ordering::Relaxed));
         wanted.filter_map(|name| self.catalog.wake(name).err()).collect()
     }
 }
 
 /// Returns whether retention or compaction applies, which see only the records in the segments.
-fn is_managed(config: &LogConfig, archived: bool) -> bool {
+pub(crate) fn is_managed(config: &LogConfig, archived: bool) -> bool {
     config.cleanup_policy.compact || retention_limits(config, archived) != (None, None)
 }
 

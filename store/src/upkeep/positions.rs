@@ -129,7 +129,7 @@ impl Positions {
     /// Brings both copies up to date, and rejects later writes of the files.
     pub(crate) fn close(&self, catalog: &Catalog) {
         if let Some(topic) = catalog.get(TOPIC) {
-            topic.queues.values().for_each(Queue::commit_queued);
+            topic.queues().for_each(Queue::commit_queued);
             // This also removes damage that the file has suffered since it was written.
             self.snapshot.lock().end_updates();
             self.try_restore(catalog);

@@ -10,6 +10,7 @@ mod cost;
 mod index_memory;
 mod instructions;
 mod log_calls;
+mod open_calls;
 mod retention;
 mod sample;
 mod skip;

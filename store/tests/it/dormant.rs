@@ -1,10 +1,10 @@
-//! Topics that are opened when they are first used.
+//! Topics and partitions that are opened when they are first used.
 
 use std::sync::{Arc, LazyLock};
 
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_repair::Verifier;
-use kseg_store::{ErrorKind, Partition, Store, TopicConfig};
+use kseg_store::{ErrorKind, Health, Partition, Record, Store, TopicConfig};
 
 use crate::sample::some;
 use crate::topics::{DAY, append, builder, first, offsets, open};
@@ -194,4 +194,130 @@ fn statistics_show_a_deletion_that_preceded_a_crash() {
     partition(&store, "t0").delete_before(2).unwrap();
     let stats = open(Arc::new(disk.after(Loss::Everything))).stats();
     assert_eq!(stats.partitions.iter().find(|one| one.topic == "t0").unwrap().start_offset, 2);
+}
+
+/// Returns a closed store whose topic `wide` has two records in each of its partitions.
+fn closed_wide(partitions: u32, config: TopicConfig, age_days: u32) -> Arc<PowerLoss> {
+    let disk = Arc::new(PowerLoss::new());
+    let store = builder(disk.clone()).open("/data").unwrap();
+    for partition in store.topic_with("wide", config.partitions(partitions)).unwrap().partitions() {
+        (0..2).for_each(|_| append(&partition, age_days));
+    }
+    store.close().unwrap();
+    disk
+}
+
+fn wide(store: &Store, index: u32) -> Partition {
+    store.topic("wide").unwrap().partition(index).unwrap()
+}
+
+#[test]
+fn a_partition_is_opened_by_its_first_use_and_recovered_alone() {
+    for count in [12, 70] {
+        let disk = closed_wide(count, TopicConfig::new(), 0);
+        let metered = Arc::new(Metered::new(disk.clone()));
+        let store = open(metered.clone());
+        let stats = format!("{:?}", store.stats().partitions);
+
+        let partition = wide(&store, 5);
+        assert_eq!(format!("{:?}", store.stats().partitions), stats);
+        append(&partition, 0);
+        // The rotation continues after the records of the unopened partitions.
+        assert_eq!(store.topic("wide").unwrap().append(Record::new("x")).unwrap().wait().unwrap(), 2);
+        assert!(metered.calls(Call::Open, "log").calls < 10);
+
+        for loss in [Loss::Nothing, Loss::Everything, Loss::Random(1)] {
+            let (store, opened) = open_counting(Arc::new(disk.after(loss)));
+            assert!(opened < 12, "{opened}");
+            let ends = Vec::from_iter(
+                store.topic("wide").unwrap().partitions().iter().map(|one| offsets(one).len()),
+            );
+            assert_eq!(
+                ends,
+                Vec::from_iter((0..count).map(|index| if index == 0 || index == 5 { 3 } else { 2 }))
+            );
+            store.close().unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_partition_that_cannot_be_opened_fails_all_its_calls_and_spares_the_others() {
+    let disk = closed_wide(70, TopicConfig::new(), 0);
+    let segment = "/data/wide-3/00000000000000000000.log".as_ref();
+    disk.names().rename(segment, "/segment".as_ref()).unwrap();
+    let store = open(disk.clone());
+    let topic = store.topic("wide").unwrap();
+    assert_eq!(topic.partition(3).unwrap_err().kind(), ErrorKind::Corrupt);
+
+    let partitions = topic.partitions();
+    let lost = &partitions[3];
+    assert_eq!((partitions.len(), lost.topic(), lost.index(), lost.end_offset()), (70, "wide", 3, 2));
+    let errors = [
+        lost.append(Record::new("x")).err(),
+        lost.flush().err(),
+        lost.delete_before(1).err(),
+        lost.get(0).err(),
+        lost.read_all().err(),
+        lost.read_since(std::time::UNIX_EPOCH).err(),
+        lost.read_backward(1).err(),
+        lost.tail_from(0).err(),
+        lost.position("reader").err(),
+        lost.save_position("reader", 0).err(),
+        store.transaction().append(lost, Record::new("x")).err(),
+        store.consumer("reader", "wide").open().err(),
+        store.backup("/backup").err(),
+    ];
+    assert_eq!(errors.map(|error| error.unwrap().kind()), [ErrorKind::Corrupt; 13]);
+    let stats = store.stats().partitions;
+    assert_eq!([stats[3].state, stats[4].state], [Health::Unavailable, Health::Healthy]);
+    assert_eq!(offsets(&partitions[4]), [0, 1]);
+
+    disk.names().rename("/segment".as_ref(), segment).unwrap();
+    assert_eq!(offsets(&topic.partition(3).unwrap()), [0, 1]);
+}
+
+#[test]
+fn an_unopened_partition_is_closed_with_its_topic_and_its_store() {
+    let store = open(closed_wide(70, TopicConfig::new(), 0));
+    let deleted = store.topic("wide").unwrap();
+    store.delete_topic("wide").unwrap();
+    store.topic_with("wide", TopicConfig::new().partitions(70)).unwrap();
+    assert_eq!(deleted.partition(1).unwrap_err().kind(), ErrorKind::Closed);
+
+    let store = open(closed_wide(70, TopicConfig::new(), 0));
+    let topic = store.topic("wide").unwrap();
+    store.close().unwrap();
+    assert_eq!(topic.partitions()[1].get(0).unwrap_err().kind(), ErrorKind::Closed);
+}
+
+#[test]
+fn new_limits_and_a_backup_reach_unopened_partitions() {
+    let disk = closed_wide(70, TopicConfig::new(), 5);
+    let store = open(disk.clone());
+    wide(&store, 1);
+    store.backup("/backup").unwrap();
+    let copy = builder(disk.clone()).open("/backup").unwrap();
+    assert_eq!(offsets(&wide(&copy, 69)), [0, 1]);
+    store.close().unwrap();
+
+    let store = open(disk);
+    store.run_maintenance().unwrap();
+    store.topic_with("wide", TopicConfig::new().retention(DAY)).unwrap();
+    store.run_maintenance().unwrap();
+    assert!(store.stats().partitions.iter().all(|one| one.start_offset == 2));
+}
+
+#[test]
+fn a_short_program_applies_retention_to_all_partitions_of_a_used_topic_or_a_small_store() {
+    for (count, is_used) in [(12, false), (70, true)] {
+        let disk = closed_wide(count, TopicConfig::new().retention(DAY), 5);
+        let store = Store::builder().custom_backend(disk.clone()).open("/data").unwrap();
+        if is_used {
+            wide(&store, 1);
+        }
+        store.close().unwrap();
+
+        assert!(open(disk).stats().partitions.iter().all(|one| one.start_offset == 2));
+    }
 }

@@ -7,12 +7,12 @@
 //! - 30 seconds after an append
 //! - In `Store::run_maintenance`, and at a clean shutdown
 //!
-//! When a store with more than 64 partitions shuts down, it saves the offsets of each partition, and a checksum of the
-//! file names and sizes in its folder. The next open leaves a topic closed in these cases:
+//! When a store with more than 8 partitions shuts down, it saves the offsets of each partition, and a checksum of the
+//! file names and sizes in its folder. The next open leaves a partition closed in these cases:
 //!
-//! - The last shutdown was clean, the topic's folders exist, and no broker, repair or earlier release has opened the
-//!   directory since. The folders are not read.
-//! - After a crash, the names and sizes in its folders are unchanged.
+//! - The store has more than 64 partitions, the last shutdown was clean, the folder exists, and no broker, repair or earlier
+//!   release has opened the directory since. The folder is not read.
+//! - Otherwise, the names and sizes in its folder are unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,20 +20,17 @@ use std::sync::Arc;
 use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{TopicPartition, crc32c_append};
 use kseg_io_backends::internal::{JobClass, as_deferred};
-use kseg_io_backends::{Backend, Verdict};
 
 use crate::embedded::dir_shared::resume::{ClosedLog, Due, Entry, Key, Table, record};
 use crate::embedded::partition::resume::UnsyncedPoint;
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
-use crate::files::config::saved::SavedConfig;
 use crate::files::manifest::Stored;
 use crate::files::offloaded::Offloaded;
-use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::partition::Log;
 use crate::own_files::{DAMAGED_PREFIX, LOG_START};
-use crate::sync::{Mutex, Ordering, for_each};
+use crate::sync::{Mutex, MutexGuard, Ordering, for_each};
 
 /// A partition gets a new point for this part of the size limit. Scanning less is cheaper than the syncs.
 const PARTS_PER_POINT: u64 = 4096;
@@ -42,7 +39,9 @@ const PARTS_PER_LOG: u64 = 128;
 /// The recovery points are stored after a checkpoint of the journal, if the backlog is this part of the size limit.
 const PARTS_PER_FLUSH: u64 = 16;
 /// The number of partitions up to which all of them are opened at once.
-const EAGER_PARTITIONS: usize = 64;
+const EAGER_PARTITIONS: usize = 8;
+/// The number of partitions up to which each open lists their folders, and so reports a lost file at once.
+const LISTED_PARTITIONS: usize = 64;
 const LIST_THREADS: usize = 4;
 
 impl DirInner {
@@ -101,19 +100,9 @@ impl LogDir {
     }
 }
 
-impl LogDir {
-    /// See [`is_large_closed_store`](crate::embedded::store_api::is_large_closed_store).
-    pub(crate) fn has_trusted_folders(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<bool> {
-        let path = snapshot.root();
-        Ok(snapshot.is_closed()
-            && trusts_folders(&snapshot.stored)
-            && SavedConfig::read(backend, path)?.defaults.contains_key("retention.ms"))
-    }
-}
-
 /// Returns whether a store with this manifest is opened without a visit to its folders, if it was closed cleanly.
 pub(super) fn trusts_folders(stored: &Stored) -> bool {
-    stored.is_sealed && stored.manifest.partitions.len() > EAGER_PARTITIONS
+    stored.is_sealed && stored.manifest.partitions.len() > LISTED_PARTITIONS
 }
 
 impl DirInner {
@@ -126,7 +115,8 @@ impl DirInner {
             return Ok(BTreeMap::new());
         }
         let found = Mutex::new(BTreeMap::new());
-        let threads = if self.store.trusts_folders { 1 } else { LIST_THREADS };
+        let threads =
+            if self.store.trusts_folders || partitions.len() <= LISTED_PARTITIONS { 1 } else { LIST_THREADS };
         for_each(threads, &partitions, |partition| {
             if let Some((listing, log)) = self.key(partition).and_then(|key| table.get(&key)?.closed)
                 && self.marks.lock().recovery_points.get(partition) == Some(&log.end)
@@ -262,21 +252,28 @@ impl DirInner {
         result.and(stored)
     }
 
-    /// Writes the table if `change` changes it, without the partitions that no longer exist.
+    /// Works like [`change_table`](Self::change_table), and syncs the manifest.
     fn update_table(&self, change: impl FnOnce(&mut Table)) -> Result<()> {
+        let Some(_table) = self.change_table(change) else { return Ok(()) };
+        self.track_health(self.shared.store.manifest.sync())
+    }
+
+    /// Records the table if `change` changes it, without the partitions that no longer exist, and returns it then.
+    fn change_table(&self, change: impl FnOnce(&mut Table)) -> Option<MutexGuard<'_, Table>> {
         let partitions = self.config.lock().partitions();
         let live: BTreeSet<_> = partitions.iter().filter_map(|partition| self.key(partition)).collect();
         let mut stored = self.shared.store.resume.table.lock();
         let mut table = stored.clone();
         change(&mut table);
-        if table != *stored {
-            table.retain(|key, _| live.contains(key));
-            record(&self.shared.store.manifest, &table);
-            // A failed sync may have stored the table, and a truncation must find all of its points.
-            *stored = table;
-            self.track_health(self.shared.store.manifest.sync())?;
+        if table == *stored {
+            return None;
         }
-        Ok(())
+
+        table.retain(|key, _| live.contains(key));
+        record(&self.shared.store.manifest, &table);
+        // A failed sync may have stored the table, and a truncation must find all of its points.
+        *stored = table;
+        Some(stored)
     }
 
     /// Takes a point for a shutdown, which then syncs its batches and indexes.
@@ -295,12 +292,14 @@ impl DirInner {
         }
     }
 
-    /// Stores those points and the state of the closed `logs`, once their recovery points are stored.
-    pub(crate) fn save_closed(
+    /// Records those points and the state of the closed `logs` for the manifest's next sync. Returns whether that is a change.
+    ///
+    /// They can become durable before the recovery points, because an open uses neither unless its recovery point covers it.
+    pub(crate) fn record_closed(
         &self,
         points: Vec<(Key, UnsyncedPoint)>,
         logs: &[(TopicPartition, Arc<Log>)],
-    ) -> Result<()> {
+    ) -> bool {
         let is_lazy = *self.store.resume_size.lock() > 0
             && self.is_embedded()
             && self.config.lock().partitions().len() > EAGER_PARTITIONS;
@@ -312,7 +311,7 @@ impl DirInner {
         let closed: Vec<_> = lazy.filter_map(describe).collect();
         let opened: Vec<_> = logs.iter().filter_map(|(partition, _)| self.key(partition)).collect();
 
-        let stored = self.update_table(|table| {
+        let changed = self.change_table(|table| {
             for key in &opened {
                 table.entry(*key).and_modify(|entry| entry.closed = None);
             }
@@ -321,9 +320,6 @@ impl DirInner {
                 .for_each(|(key, pending)| table.entry(key).or_default().point = Some(pending.point));
             closed.into_iter().for_each(|(key, closed)| table.entry(key).or_default().closed = Some(closed));
         });
-        match stored {
-            Err(Error::Io(error)) if error.verdict() == Verdict::NoSpace => Ok(()),
-            stored => stored,
-        }
+        changed.is_some()
     }
 }

@@ -145,5 +145,7 @@ fn is_compaction(old: &BatchHeader, new: &BatchHeader) -> bool {
     let removed = new.base_offset().is_none_or(|base| base > old.last_offset());
     let identity = |header: &BatchHeader| (header.base_offset(), header.last_offset(), header.leader_epoch());
     let rewritten = new.records_count() < old.records_count() || new.delete_horizon() != old.delete_horizon();
-    removed || (identity(new) == identity(old) && rewritten)
+    // One empty batch stands for a run of removed ones.
+    let is_emptied = new.records_count() == Some(0);
+    removed || is_emptied || (identity(new) == identity(old) && rewritten)
 }

@@ -79,8 +79,8 @@ struct CheckpointFile {
     file: OffsetCheckpoint,
     /// The partitions that may have an offset above 0 in the file, with the highest one that it may have.
     stored: Offsets,
-    /// Whether the file is known to be durable, valid and without entries.
-    is_empty: bool,
+    /// Whether the current file is known to be durable.
+    is_durable: bool,
 }
 
 impl Checkpoints {
@@ -94,7 +94,7 @@ impl Checkpoints {
             name,
             file: OffsetCheckpoint::new(dir.join(name)),
             stored: Offsets::new(),
-            is_empty: false,
+            is_durable: was_clean,
         });
         let offsets = CheckpointedOffsets {
             recovery_points: files[0].file.read(names)?,
@@ -103,10 +103,6 @@ impl Checkpoints {
         };
         for one in &mut files {
             one.stored = offsets.advanced(one.name);
-            one.is_empty = was_clean
-                && offsets.of(one.name).is_empty()
-                && one.file.damage().is_none()
-                && names.stat(one.file.path())?.is_some();
         }
         Ok((Checkpoints(files), offsets))
     }
@@ -159,7 +155,7 @@ impl DirInner {
         // The manifest confirms these offsets, so it goes first.
         hooks::checkpoint(self)?;
         let names = self.options.backend.names();
-        for CheckpointFile { name, file, stored, is_empty } in
+        for CheckpointFile { name, file, stored, is_durable } in
             files.0.iter_mut().filter(|one| which.contains(&one.name))
         {
             let (offsets, advanced) = (now.of(name), now.advanced(name));
@@ -172,15 +168,20 @@ impl DirInner {
             }
             let is_current = match self.is_broker_dir {
                 true => self.track_health(file.holds(names, offsets))?,
-                false => self.is_embedded() && offsets.is_empty() && *is_empty,
+                false => {
+                    self.is_embedded()
+                        && *is_durable
+                        && self.track_health(file.has_exactly(names, offsets))?
+                }
             };
             if !is_current {
-                *is_empty = false;
-                self.track_health(match has_grown && lagging.contains(name) {
+                let may_lag = has_grown && lagging.contains(name);
+                *is_durable = false;
+                self.track_health(match may_lag {
                     true => file.write_before_sync(names, offsets),
                     false => file.write(names, offsets.iter().map(|(p, &o)| (p, o))),
                 })?;
-                *is_empty = offsets.is_empty();
+                *is_durable = !may_lag;
             }
             *stored = advanced;
         }

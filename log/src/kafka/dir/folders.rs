@@ -122,10 +122,12 @@ impl DirInner {
             let first = EpochEntry { epoch: LeaderEpoch::new(0), start_offset: Offset::ZERO };
             files.push((LEADER_EPOCHS, print_epochs(&[first])));
         }
-        let created = self.create_with_files(&folders, &files);
+        let written = self.write_temporaries(&folders, &files);
 
         // After a failure, a later call takes the folders that exist for durable ones.
-        let named = self.options.backend.names().sync_dir(&self.path);
+        let naming = self.options.backend.names().start_sync(&self.path, Kind::Dir);
+        let created = written.and_then(|temporaries| self.rename_temporaries(&folders, &temporaries));
+        let named = naming.wait().result.map(drop);
         if named.is_err() {
             self.may_have_unsynced_folder.store(true, Ordering::Relaxed);
         }
@@ -149,16 +151,13 @@ impl DirInner {
         }
     }
 
-    /// Creates `folders`, each with these names and contents. The steps are those of `Namespace::replace`.
-    ///
-    /// A store syncs a folder once it has a segment. If the files are lost before that, opening the log restores them.
-    fn create_with_files(&self, folders: &[PathBuf], files: &[(&str, Vec<u8>)]) -> Result<(), IoError> {
+    /// Creates `folders`, each with a temporary file for these names and contents, and returns those files.
+    fn write_temporaries(
+        &self,
+        folders: &[PathBuf],
+        files: &[(&str, Vec<u8>)],
+    ) -> Result<Vec<PathBuf>, IoError> {
         let names = self.options.backend.names();
-        let sync_all = |paths: &[PathBuf], kind| {
-            let synced = wait_all(paths.iter().map(|path| names.start_sync(path, kind)));
-            synced.into_iter().try_for_each(|done| done.result.map(drop))
-        };
-
         let mut temporaries = Vec::new();
         for folder in folders {
             names.create_dir_all(folder)?;
@@ -168,9 +167,21 @@ impl DirInner {
                 temporaries.push(temporary);
             }
         }
-        sync_all(&temporaries, Kind::File)?;
+        Ok(temporaries)
+    }
 
-        for temporary in &temporaries {
+    /// Gives the `temporaries` in `folders` their names. The steps are those of `Namespace::replace`.
+    ///
+    /// A store syncs a folder once it has a segment. If the files are lost before that, opening the log restores them.
+    fn rename_temporaries(&self, folders: &[PathBuf], temporaries: &[PathBuf]) -> Result<(), IoError> {
+        let names = self.options.backend.names();
+        let sync_all = |paths: &[PathBuf], kind| {
+            let synced = wait_all(paths.iter().map(|path| names.start_sync(path, kind)));
+            synced.into_iter().try_for_each(|done| done.result.map(drop))
+        };
+
+        sync_all(temporaries, Kind::File)?;
+        for temporary in temporaries {
             names.rename(temporary, &temporary.with_extension(""))?;
         }
         if self.is_embedded() { Ok(()) } else { sync_all(folders, Kind::Dir) }

@@ -129,7 +129,7 @@ impl DirInner {
     fn close_log(&self, partition: &TopicPartition, log: &Log, flushed: Result<()>, closed: &Mutex<Closed>) {
         let written = hooks::before_close(&log.inner);
         let point = hooks::closing_point(self, log).map(|point| closed.lock().points.extend(point));
-        let flushed = flushed.and(point).and(log.inner.flush_to(log.log_end_offset(), true));
+        let flushed = flushed.and(point).and(log.inner.flush_for_close());
         log.inner.settle_durable();
 
         // Close even if the flush fails, so that the log releases the directory lock.
@@ -188,13 +188,12 @@ impl DirInner {
         if let Some((_, error)) = report.failed.first() {
             warn!(dir = %self.path.display(), %error, "some records stay in the journal until the next open");
         }
-        hooks::after_closing_logs(self, report.failed.is_empty())?;
+        hooks::after_closing_logs(self, report.failed.is_empty(), points, &logs)?;
         // A store's manifest has the ends of its logs, so these two files can share the marker's sync.
         let is_sealed = self.clean && self.is_embedded() && hooks::manifest_seal(self).is_some();
         let lagging: &[_] = if is_sealed { &[RECOVERY_POINTS, HIGH_WATERMARKS] } else { &[] };
         self.write_checkpoints_with(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS], lagging)?;
         self.merge_topic_changes()?;
-        hooks::save_points(self, points, &logs)?;
         let is_open = |partition: &TopicPartition| {
             logs.binary_search_by(|(open, _)| open.cmp(partition)).is_ok()
                 || hooks::needs_no_recovery(self, partition)

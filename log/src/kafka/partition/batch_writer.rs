@@ -668,7 +668,7 @@ impl Log {
 
     #[cold]
     pub(super) fn unencodable(&self, error: &EncodeError) -> Error {
-        Error::InvalidArgument { what: format!("cannot encode a record for {}: {error}", self.partition()) }
+        Error::InvalidArgument { what: format!("{}: cannot encode a record: {error}", self.dir().display()) }
     }
 }
 

@@ -96,7 +96,9 @@ impl Log {
             self.inner.remove_delayed();
             first = first.and_then(|()| self.inner.forget_unsynced_rolls(..));
             first = first.and_then(|()| self.inner.sync_removal());
-            first = first.and_then(|()| self.inner.sync_dir_changes());
+            first = first.and_then(|()| {
+                if self.inner.is_unchanged() { Ok(()) } else { self.inner.sync_dir_changes() }
+            });
             match &first {
                 Ok(()) => {
                     let end = self.inner.log_end();
@@ -147,6 +149,11 @@ impl Drop for Inner {
 }
 
 impl Inner {
+    /// Makes the records and the active segment durable, unless they are as the last shutdown left them.
+    pub(crate) fn flush_for_close(&self) -> Result<()> {
+        if self.is_unchanged() { self.check_health() } else { self.flush_to(self.log_end(), true) }
+    }
+
     /// Sets [`LastFile`] if a reader exists. If the file cannot be read, the readers get [`Error::Closed`] at once.
     fn note_last_file(&self) {
         if Arc::strong_count(&self.last_file) == 1 {

@@ -20,6 +20,25 @@ impl Inner {
         self.dir_changes.fetch_add(1, Ordering::Release);
     }
 
+    /// Notes that the log is as its last clean shutdown left it. An empty active segment may be new.
+    pub(super) fn note_intact(&self) {
+        if self.segments().active().is_some_and(|active| active.size() > 0) {
+            // Relaxed: no other thread has the log yet.
+            self.intact_end.store(self.log_end().get(), Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether nothing has changed since the last clean shutdown, so that the next one has nothing to sync.
+    pub(crate) fn is_unchanged(&self) -> bool {
+        let marks = self.marks();
+        let end = Offset::new(self.intact_end.load(Ordering::Relaxed));
+
+        [marks.appended_end(), marks.log_end.offset, marks.durable] == [end; 3]
+            && (marks.truncations, marks.swaps) == (0, 0)
+            && self.dir_changes.load(Ordering::Acquire) == 1
+            && !self.has_unsynced_removal()
+    }
+
     /// Returns the number of changes to the directory's entries, unless all of them are synced.
     pub(crate) fn unsynced_dir_changes(&self) -> Option<u64> {
         // Pairs with `note_dir_change`.

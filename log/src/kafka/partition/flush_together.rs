@@ -109,7 +109,8 @@ impl Inner {
     /// Returns the active segment if the log is usable and needs a sync.
     fn due_segment(&self, include: Include) -> Option<Arc<Segment>> {
         let marks = self.marks();
-        let has_new_segment = include == Include::NewSegments && self.unsynced_dir_changes().is_some();
+        let has_new_segment =
+            include == Include::NewSegments && self.unsynced_dir_changes().is_some() && !self.is_unchanged();
         let is_due = marks.durable < marks.log_end.offset || has_new_segment;
 
         if is_due && self.check_usable().is_ok() { self.segments().active().cloned() } else { None }

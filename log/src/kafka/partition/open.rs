@@ -305,6 +305,9 @@ impl Log {
         if owner == Owner::Log && !clean && mode.role == Mode::Replica {
             report.uncommitted = marks.high_watermark.offset..marks.log_end.offset;
         }
+        if owner == Owner::DataDir && clean && report.has_no_changes() {
+            inner.note_intact();
+        }
         report.log_events(dir);
         info!(
             dir = %dir.display(),
@@ -529,6 +532,7 @@ impl Inner {
             file_tasks: RwLock::new(()),
             // Start at 1, because the previous owner may not have synced the directory.
             dir_changes: AtomicU64::new(1),
+            intact_end: AtomicI64::new(-1),
             dir_changes_synced: AtomicU64::new(0),
             removal_synced_at: AtomicU64::new(0),
             pressure: shared.as_ref().map_or_else(Arc::default, |shared| shared.pressure.clone()),

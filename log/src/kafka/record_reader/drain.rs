@@ -28,22 +28,35 @@ pub(super) struct Drain {
 }
 
 impl Drain {
-    /// Starts at `offset`. Fails with [`Error::Closed`] unless the close has succeeded and the folder is still the log's.
+    /// Starts at `offset`. Fails with [`Error::Closed`] unless the close has succeeded, and with [`Error::Io`] if the folder is no
+    /// longer the log's.
     pub(super) fn start(source: &LogSource, last_file: &LastFile, offset: Offset) -> Result<Box<Drain>> {
         let log = &*source.log;
         let closed = || Error::Closed { dir: log.dir.clone() };
+
+        let marks = log.marks();
+        if offset < marks.readable_start() {
+            return Err(Error::Overtaken {
+                dir: log.dir.clone(),
+                offset,
+                resume_from: marks.readable_start(),
+            });
+        }
+        // The next writer can replace the records above the high watermark.
+        let end = marks.readable_end(source.seen.isolation).min(marks.high_watermark.offset);
 
         let (path, bytes) = last_file.lock().clone().ok_or_else(closed)?;
         let reader = open_at(log, offset);
         match log.first_bytes(&path) {
             Ok(found) if found == bytes => {}
             Err(error) if !is_replaced(&error) => return Err(error.into()),
-            _ => return Err(closed()),
+            _ if offset >= end => return Err(closed()),
+            _ => {
+                let cause = "the log was closed, and this file has been removed or replaced since";
+                return Err(IoError::new("read", path, io::Error::new(ErrorKind::NotFound, cause)).into());
+            }
         }
 
-        // The next writer can replace the records above the high watermark.
-        let marks = log.marks();
-        let end = marks.readable_end(source.seen.isolation).min(marks.high_watermark.offset);
         let files = FileSource::of_closed(reader?, Arc::clone(&log.reader_backend), end);
         Ok(Box::new(Drain { files, end, aborted: None }))
     }

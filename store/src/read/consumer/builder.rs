@@ -118,8 +118,8 @@ impl ConsumerBuilder {
         };
 
         let mut members = BTreeMap::new();
-        for &index in self.partitions.as_ref().unwrap_or(&topic.state.queues.keys().copied().collect()) {
-            members.insert(index, self.join(topic.partition(index)?).await?);
+        for &index in self.partitions.as_ref().unwrap_or(&topic.state.slots.keys().copied().collect()) {
+            members.insert(index, self.join(topic.partition_async(index).await?).await?);
         }
         if members.is_empty() {
             return Err(Error::invalid(format!("consumer {:?}: select at least one partition", self.name)));
@@ -186,7 +186,7 @@ impl ConsumerBuilder {
             Start::Time(time) => {
                 let searched = partition.clone();
                 let search = move || searched.read_since(time).map(|reader| reader.next_offset());
-                let lane = Lane::of(("search", partition.log().partition()));
+                let lane = Lane::of(("search", partition.name()));
                 let found = partition.store.catalog.worker.call_in(lane, search).await?;
                 // The search also passes records that are written and not yet acknowledged.
                 Ok(found.min(partition.end_offset()))

@@ -21,7 +21,7 @@ pub(super) async fn original_partitions(topic: &Topic, name: &str, selected: usi
     store.positions.after_retirement(&store.catalog).await;
 
     let mut known = None;
-    for &index in state.queues.keys().rev() {
+    for &index in state.slots.keys().rev() {
         if store.positions.get(&key_of(Slot::Partition(index)))?.is_some() {
             known = Some(u64::from(index) + 1);
             break;
@@ -30,10 +30,10 @@ pub(super) async fn original_partitions(topic: &Topic, name: &str, selected: usi
 
     // The count is saved before the positions, so it is read after them.
     let saved = store.positions.get(&count_key)?;
-    let current = state.queues.keys().next_back().map_or(0, |&last| u64::from(last) + 1);
+    let current = state.slots.keys().next_back().map_or(0, |&last| u64::from(last) + 1);
     let original = known.map_or(current, |known| saved.unwrap_or(known));
 
-    let is_implied = original == current && (known.is_some() || selected == state.queues.len());
+    let is_implied = original == current && (known.is_some() || selected == state.slots.len());
     if saved.map_or(!is_implied, |saved| saved != original) {
         save_async(store, count_key, original).await?;
     }

@@ -34,10 +34,10 @@ impl Partition {
     ) -> Result<impl Iterator<Item = Result<StoredRecord>> + Send + Sync + use<>> {
         let end = self.end_offset();
         if offset > end {
-            return Err(Error::OffsetOutOfRange { path: self.log().dir().into(), offset, resume_from: end });
+            return Err(Error::OffsetOutOfRange { path: self.path(), offset, resume_from: end });
         }
-        if !self.log().is_open() {
-            return Err(Error::Closed { path: self.log().dir().into() });
+        if !self.log()?.is_open() {
+            return Err(Error::Closed { path: self.path() });
         }
         Ok(Backward {
             partition: self.clone(),
@@ -95,7 +95,7 @@ impl Backward {
 
     /// Returns the first offset of the batch that contains `offset`, so that no batch is decoded for two windows.
     fn batch_start(&self, offset: u64) -> Result<u64> {
-        match self.partition.log().read(to_offset(offset), 1, Isolation::HighWatermark, false) {
+        match self.partition.log()?.read(to_offset(offset), 1, Isolation::HighWatermark, false) {
             // The offset may be in the archive. The cursor reports it otherwise.
             Err(kseg_log::Error::OffsetOutOfRange { .. }) => Ok(offset),
             Err(error) if ErrorClass::of(&error) == ErrorClass::Corrupt => Ok(offset),
@@ -118,9 +118,9 @@ impl Iterator for Backward {
                 return None;
             }
             let is_narrowest = self.width == 1 && self.splits.is_empty();
-            let loaded = match self.partition.log().is_open() {
+            let loaded = match self.partition.log().is_ok_and(|log| log.is_open()) {
                 true => self.load(),
-                false => Err(Error::Closed { path: self.partition.log().dir().into() }),
+                false => Err(Error::Closed { path: self.partition.path() }),
             };
             if let Err(error) = loaded {
                 // Retry with one batch, so that the intact records after the damage come before the error.

@@ -67,7 +67,7 @@ impl Cursor {
 
     /// Creates a cursor without I/O. It continues after the store is closed only if `topic_id` is given.
     pub(crate) fn of(partition: &Partition, offset: u64, topic_id: Option<Uuid>) -> Result<Self> {
-        Cursor::of_queue(&partition.queue, offset, topic_id)
+        Cursor::of_queue(partition.queue()?, offset, topic_id)
     }
 
     /// Works like [`of`](Self::of) without a handle of the store.

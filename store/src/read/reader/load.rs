@@ -38,10 +38,8 @@ impl Load {
             }
         };
 
-        partition
-            .queue
-            .log()
-            .on_own_disk(|| partition.queue.timer().spawn_blocking("read-records", Box::new(task)));
+        let queue = partition.queue_of_cursor();
+        queue.log().on_own_disk(|| queue.timer().spawn_blocking("read-records", Box::new(task)));
         load
     }
 }

@@ -61,7 +61,8 @@ impl Topic {
         let mut turns: VecDeque<_> = self.cursors(&offsets)?.into();
         let set_ends = || {
             for (partition, cursor) in &mut turns {
-                cursor.end = Some(partition.log().readable_end(kseg_log::Isolation::Committed));
+                cursor.end =
+                    Some(partition.queue_of_cursor().log().readable_end(kseg_log::Isolation::Committed));
             }
         };
         self.store.catalog.dir.between_commits(set_ends);

@@ -73,7 +73,7 @@ impl RecordStream {
             next_offset: cursor.position(),
             state: State::Buffered(cursor),
             shared: VecDeque::new(),
-            recent: Recent::join(&partition.queue.recent),
+            recent: Recent::join(&partition.queue_of_cursor().recent),
             has_filled: false,
             partition,
         }

@@ -99,6 +99,16 @@ impl LoadReport {
         self.cuts.iter().filter(move |cut| !(routine && matches!(cut.reason, CutReason::ZeroTail)))
     }
 
+    /// Returns whether the open has neither changed a file nor found a problem.
+    pub(super) fn has_no_changes(&self) -> bool {
+        self.is_quiet()
+            && self.recovered.is_empty()
+            && self.cuts.is_empty()
+            && self.removed.is_empty()
+            && self.completed.is_empty()
+            && self.rebuilt.is_empty()
+    }
+
     /// Returns `true` if the report has no warnings. Routine recovery, file cleanup, and rebuilt offset or
     /// time indexes are not warnings.
     pub fn is_quiet(&self) -> bool {

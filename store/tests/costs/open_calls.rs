@@ -1,0 +1,90 @@
+//! The calls of a short program on a store with many partitions: open, first use, a new topic and close.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kseg_io_backends::internal::env::simulation;
+use kseg_io_backends::{Metered, PowerLoss};
+use kseg_store::{Record, Store, StoreBuilder, TopicConfig};
+
+use crate::cost::Cost;
+use crate::cost::Count::{Calls, Syncs};
+
+/// The backend calls and the syncs of each step.
+type Counts = Vec<(&'static str, u64, u64)>;
+
+fn open(disk: &Arc<Metered>) -> Store {
+    let builder = Store::builder().custom_backend(disk.clone());
+    builder.maintenance_interval(Duration::from_secs(86_400)).open("/data").unwrap()
+}
+
+fn append(store: &Store, topic: &str, index: u32) {
+    let partition = store.topic(topic).unwrap().partition(index).unwrap();
+    partition.append(Record::new("value")).unwrap().wait().unwrap();
+}
+
+/// Counts the steps on a closed store with this many topics, and partitions in each.
+fn count(topics: u32, partitions: u32) -> Counts {
+    simulation::run(0, move || {
+        let spec = StoreBuilder::DEFAULT_BACKEND.parse().unwrap();
+        let disk = Arc::new(Metered::new(Arc::new(PowerLoss::imitating(spec, 0))));
+        let store = open(&disk);
+        for topic in 0..topics {
+            store.topic_with(&format!("t{topic}"), TopicConfig::new().partitions(partitions)).unwrap();
+        }
+        append(&store, "t0", 0);
+        store.close().unwrap();
+
+        let mut counts = Counts::new();
+        let mut step = |name, work: &mut dyn FnMut()| {
+            let cost = Cost::measure(&disk, work);
+            // A disk in memory reports no allocated blocks, so each open restores those of the reserve.
+            let of_reserve =
+                disk.tallies().into_iter().filter(|((_, file), _)| file.starts_with("kseg-reserve"));
+            let calls = cost.get(Calls) - of_reserve.map(|(_, tally)| tally.calls).sum::<u64>();
+            counts.push((name, calls, cost.get(Syncs)));
+        };
+        let mut store = None;
+        let mut start = || store = Some(open(&disk));
+        step("open", &mut start);
+        let store = store.unwrap();
+        step("first append", &mut || append(&store, "t0", 0));
+        step("close", &mut || store.close().unwrap());
+
+        let store = open(&disk);
+        step("first read", &mut || drop(store.topic("t0").unwrap().partition(0).unwrap().get(0).unwrap()));
+        step("close without a change", &mut || store.close().unwrap());
+
+        let store = open(&disk);
+        step("new topic", &mut || drop(store.topic("new").unwrap()));
+        store.close().unwrap();
+        counts
+    })
+}
+
+#[test]
+fn the_calls_of_a_short_program_do_not_grow_with_the_topics() {
+    let expected = [
+        ("open", 74, 2),
+        ("first append", 39, 2),
+        ("close", 30, 8),
+        ("first read", 39, 0),
+        ("close without a change", 15, 3),
+        ("new topic", 41, 7),
+    ];
+
+    assert_eq!(count(70, 1), expected);
+    assert_eq!(count(300, 1), expected);
+}
+
+#[test]
+fn the_calls_of_a_short_program_do_not_grow_with_the_partitions() {
+    assert_eq!(count(1, 300), count(1, 70));
+}
+
+#[test]
+fn the_syncs_of_a_short_program_do_not_grow_in_a_small_store() {
+    let syncs = |topics| Vec::from_iter(count(topics, 1).into_iter().map(|(name, _, syncs)| (name, syncs)));
+
+    assert_eq!(syncs(60), syncs(40));
+}
