@@ -111,7 +111,7 @@ impl<'a> Batch<'a> {
 
     /// Accepts the batch without computing its checksum. If it is damaged, decoding can then return wrong records.
     ///
-    /// Use this for bytes that were just built or verified, as by [`verified_len`](crate::verified_len), or to show damage.
+    /// Use this for bytes that were just built or verified, or to show damage.
     #[inline]
     pub fn skip_checksum(self) -> CheckedBatch<'a> {
         CheckedBatch { batch: Batch { is_checked: true, ..self } }

@@ -4,8 +4,8 @@
 //! holds a series of inner messages in its value. Every API that reads batches also reads legacy messages.
 //! [`encode`] writes them for tools and tests.
 //!
-//! Messages are converted to magic 2 by [`assign_offsets`](crate::assign_offsets), which assigns new offsets,
-//! and by [`BatchFilter`](crate::BatchFilter), which preserves offsets. They can also be copied into a
+//! Messages are converted to magic 2 by [`assign_offsets`](crate::validate::assign_offsets), which assigns new offsets,
+//! and by [`BatchFilter`](crate::filter::BatchFilter), which preserves offsets. They can also be copied into a
 //! builder:
 //!
 //! ```

@@ -18,7 +18,7 @@
 //! | Find the position of an offset | [`OffsetIndex`], [`OffsetPosition`] |
 //! | Find the offset of a time | [`TimeIndex`], [`TimestampOffset`] |
 //! | Build an index | [`OffsetIndex::with_capacity`], [`append`](OffsetIndex::append), [`to_bytes`](OffsetIndex::to_bytes) |
-//! | Store the entries elsewhere | [`MemoryRegion`], [`Region`], [`entries_in`], [`round_down`] |
+//! | Store the entries elsewhere | [`MemoryRegion`], [`Region`] |
 //! | Handle a full or corrupt index | [`IndexError`], [`Field`], [`Expected`] |
 #![forbid(unsafe_code)]
 

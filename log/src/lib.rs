@@ -39,7 +39,7 @@
 //!
 //! Consumer reads, retention and compaction stop at the high watermark, which is the end of the committed records.
 //!
-//! Time comes from a [`Clock`] and background tasks run on a [`Scheduler`]. The caller can replace both.
+//! Time comes from a [`Clock`](runtime::Clock) and background tasks run on a [`Scheduler`](runtime::Scheduler). The caller can replace both.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 

@@ -13,7 +13,7 @@ use crate::varint::{self, VarintFault};
 /// Checks that no record of a compressed batch is larger than `record_limit`, Kafka's `max.decompressed.message.bytes`.
 ///
 /// A record's size is the value of its length field, so a large record is rejected before it is decompressed.
-/// [`assign_offsets`](crate::assign_offsets) checks everything else.
+/// [`assign_offsets`](crate::validate::assign_offsets) checks everything else.
 ///
 /// # Errors
 /// - [`ValidationError::RecordSize`] for the first record that is too large.

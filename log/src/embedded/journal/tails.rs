@@ -170,7 +170,7 @@ impl Tails {
     /// Writes the largest tails that no other thread writes, until `has_room` returns `true`.
     fn write_largest(&self, has_room: impl Fn() -> bool) {
         let mut sized = Vec::from_iter(self.select(0).into_iter().map(|log| (log.store.tail.size(), log)));
-        sized.sort_by(|a, b| b.0.cmp(&a.0));
+        sized.sort_by_key(|(size, ..)| std::cmp::Reverse(*size));
 
         for (_, log) in sized {
             if has_room() {

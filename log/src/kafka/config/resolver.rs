@@ -40,7 +40,8 @@ use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, check_topic_name
 /// `remote.storage.enable=false` rejects this evidence.
 #[derive(Clone, Debug)]
 pub struct ConfigResolver {
-    /// Change it only through [`replace_topic`](Self::replace_topic).
+    /// Change it only through `replace_topic`.
+    #[doc(hidden)]
     pub topics: Topics,
     /// The ids in `topics`.
     listed_ids: IdOwners,
