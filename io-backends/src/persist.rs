@@ -5,11 +5,13 @@
 //!
 //! This module is not part of the stable API.
 
+mod device;
 mod eviction_marker;
 
 use std::ops::Range;
 use std::path::Path;
 
+use self::device::Device;
 pub use self::eviction_marker::finish_evictions;
 use crate::os::aligned_buf::aligned_bytes;
 use crate::sync::{Mutex, on_threads};
@@ -24,8 +26,8 @@ const THREADS: usize = 4;
 
 /// Ensures that the bytes which a read of `range` returns are durable, even after a failed sync.
 ///
-/// Each cached chunk is evicted and read back from the device. It is written again if it differs, or if it could
-/// not be evicted or read back.
+/// Each cached chunk is compared with the device. Unless a direct read confirms it, it is evicted and read back. It is
+/// written again if it differs, or if it could not be evicted or read back.
 ///
 /// # Errors
 /// Fails if `file`, which must be open for writing, cannot be read, written or synced.
@@ -65,11 +67,16 @@ fn persist(
     let sync = || file.submit(Op::Flush { metadata: false }).wait().result.map(drop);
     // Dirty pages cannot be evicted.
     sync()?;
+    let device = Device::of(file);
     let (threads, queue) = (THREADS.min(cached.len().div_ceil(THREADS)), Mutex::new(cached.into_iter()));
     let work = || {
         let (mut bytes, mut piece, mut rewritten) = (Vec::new(), Vec::new(), false);
         let next = || queue.lock().next();
         while let Some(chunk) = next() {
+            if device.as_ref().is_some_and(|device| device.confirms(file, &chunk, &mut piece)) {
+                continue;
+            }
+
             bytes.resize((chunk.end - chunk.start) as usize, 0);
             let count = file.read_at(&mut bytes, chunk.start)?;
             let start = chunk.start / CHUNK * CHUNK;

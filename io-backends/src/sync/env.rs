@@ -57,7 +57,10 @@ pub use self::model::items::*;
 
 /// Works like [`spawn`] for work that can call the application's code, which a loom model lets other jobs preempt.
 #[cfg(not(loom))]
-pub fn spawn_job<T: Send + 'static>(name: &str, work: impl FnOnce() -> T + Send + 'static) -> std::io::Result<JoinHandle<T>> {
+pub fn spawn_job<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> std::io::Result<JoinHandle<T>> {
     spawn(name, work)
 }
 

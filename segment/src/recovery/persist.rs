@@ -9,8 +9,7 @@ use kseg_io_backends::{Backend, IoError, RawFile};
 
 /// Ensures that the bytes which a read of `range` returns are durable, even after a failed sync.
 ///
-/// Each cached chunk is evicted and read back from the device. It is written again if it differs, or if it could
-/// not be evicted or read back.
+/// Each cached chunk is compared with the device. It is written again if it differs, or if it could not be read back.
 ///
 /// # Errors
 /// Fails if `file`, which must be open for writing, cannot be read, written or synced.

@@ -4,8 +4,8 @@
 //! again.
 //!
 //! After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean, so reading or syncing them again proves nothing.
-//! Recovery therefore syncs and evicts every cached part of a segment past the recovery point, and reads it back from the device. A part that
-//! differs, stays cached or cannot be read back is written again and synced.
+//! Recovery therefore syncs every cached part of a segment past the recovery point, and compares it with the device. Unless a direct read
+//! confirms a part, it is evicted and read back. A part that differs, stays cached or cannot be read back is written again and synced.
 //!
 //! A store names each part in an empty `kseg-evicting.…` file from its eviction until its rewrite. If recovery stops in between, the next open
 //! or repair overwrites the blocks of that part that have become unreadable with zeros. They were never durable.
