@@ -35,6 +35,8 @@ pub(crate) struct Indexes {
     pub(crate) closed: bool,
     /// Whether the segment was sealed and its indexes have not been synced since. The index lock orders it.
     pub(crate) unsynced: AtomicBool,
+    /// Whether the files of a sealed segment need no sync. They change only under the exclusive lock, which clears this.
+    pub(crate) is_synced: AtomicBool,
 }
 
 impl Indexes {
@@ -58,6 +60,11 @@ impl Indexes {
         self.offset.is_open() || self.time.is_open()
     }
 
+    /// Returns whether the segment is sealed, and the files of both open indexes have all entries.
+    pub(crate) fn is_final(&self) -> bool {
+        !self.active && self.offset.is_written() && self.time.is_written()
+    }
+
     /// Writes the entries that are only in memory.
     ///
     /// The time index comes first, because its validation scans only the batches after the last offset entry.
@@ -77,9 +84,21 @@ impl Indexes {
         self.time.set_capacity(size_max)
     }
 
+    /// Syncs both files concurrently, unless they are synced already.
     pub(crate) fn sync(&self) -> Result<()> {
-        self.offset.sync()?;
-        self.time.sync()
+        if self.is_synced.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+
+        let mut time = None;
+        self.offset.sync_during(|| time = Some(self.time.sync()))?;
+
+        match time {
+            // One free descriptor must be enough.
+            Some(Err(error)) if error.is_resource_limit() => self.time.sync(),
+            Some(synced) => synced,
+            None => self.time.sync(),
+        }
     }
 
     /// Returns the last entry of the open offset index, or the start of the segment.
@@ -186,17 +205,22 @@ impl Segment {
     /// Takes the exclusive lock on the indexes, to open, resize or rebuild them.
     pub(crate) fn indexes_mut(&self) -> impl DerefMut<Target = Indexes> + '_ {
         let indexes = self.indexes.lock.write();
-        self.fullness.forget();
-        self.is_prepared.store(false, Ordering::Relaxed);
+        self.forget_index_state(&indexes);
         indexes
     }
 
     /// Works like [`indexes_mut`](Self::indexes_mut), but does not wait.
     pub(crate) fn try_indexes_mut(&self) -> Option<impl DerefMut<Target = Indexes> + '_> {
         let indexes = self.indexes.lock.try_write()?;
+        self.forget_index_state(&indexes);
+        Some(indexes)
+    }
+
+    /// Clears the cached facts that the holder of the exclusive lock can invalidate.
+    fn forget_index_state(&self, indexes: &Indexes) {
         self.fullness.forget();
         self.is_prepared.store(false, Ordering::Relaxed);
-        Some(indexes)
+        indexes.is_synced.store(false, Ordering::Relaxed);
     }
 
     /// Runs `f` under the shared lock once `is_ready` holds. Until then, calls `prepare` under the exclusive lock.

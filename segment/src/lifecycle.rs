@@ -88,9 +88,11 @@ impl Segment {
     fn sync_indexes(&self) -> Result<()> {
         self.flush_aborted()?;
         self.write_indexes()?;
+
         let indexes = self.indexes();
         indexes.sync()?;
         indexes.unsynced.store(false, Ordering::Relaxed);
+        indexes.is_synced.store(indexes.is_final(), Ordering::Relaxed);
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_io_backends::custom::Space;
-use kseg_io_backends::internal::{DiskId, JobClass, check_name};
+use kseg_io_backends::internal::{DiskId, FileIdentity, JobClass};
 use kseg_io_backends::{
     Appender, Backend, IoError, Op, OpenHow, RawFile, Reserve, Verdict, appender, spawn_blocking,
 };
@@ -36,6 +36,8 @@ pub(crate) struct LogFile {
 struct State {
     path: PathBuf,
     open: Option<Arc<dyn Appender>>,
+    /// The identity of the file that was opened last.
+    identity: Option<FileIdentity>,
     closed: bool,
     role: Role,
     /// Whether the file can be evicted before it is sealed.
@@ -57,6 +59,7 @@ impl State {
         let last = role == Role::Active;
         RwLock::new(State {
             path,
+            identity: open.as_ref().map(|open| FileIdentity::of(&**open.file())),
             open,
             closed: false,
             role,
@@ -196,10 +199,11 @@ impl LogFile {
     /// Fails if the file is open, and its path no longer leads to it.
     pub(crate) fn check_name(&self) -> Result<()> {
         let state = self.state.read();
-        if let Some(open) = &state.open
+        if let Some(identity) = state.identity
+            && state.open.is_some()
             && !state.unlinked
         {
-            check_name(self.backend.names(), &**open.file(), &state.path)?;
+            identity.check_name(self.backend.names(), &state.path)?;
         }
         Ok(())
     }
@@ -272,6 +276,7 @@ impl LogFile {
         if state.lean {
             open.allow_padding();
         }
+        state.identity = Some(FileIdentity::of(&**open.file()));
         (state.open, state.durable) = (Some(open.clone()), false);
         drop(state);
         self.admit();

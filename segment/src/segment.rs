@@ -170,6 +170,7 @@ impl Segment {
                 active: new,
                 closed: false,
                 unsynced: AtomicBool::new(false),
+                is_synced: AtomicBool::new(false),
             }),
             tail: Mutex::new(AppendState {
                 bytes_since_index_entry: 0,

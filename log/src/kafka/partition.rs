@@ -56,6 +56,7 @@ pub(crate) mod rewrite;
 mod segment_list;
 pub(crate) mod segment_swap;
 mod single_record;
+mod snapshot_syncs;
 pub(crate) mod start_file;
 pub(crate) mod state;
 pub(crate) mod truncations;
@@ -228,6 +229,7 @@ pub(crate) struct Inner {
     has_unwritten_epoch: AtomicBool,
     abort_check: aborts::AbortCheck,
     unsynced_rolls: unsynced_rolls::UnsyncedRolls,
+    snapshot_syncs: snapshot_syncs::SnapshotSyncs,
     /// A background task that modifies files holds the read lock and first checks `closed`. Closing takes the
     /// write lock once to wait for those tasks, after which another log may reuse the directory.
     pub(crate) file_tasks: RwLock<()>,

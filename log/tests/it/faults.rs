@@ -159,19 +159,19 @@ fn first_append_is_rejected_without_space_for_a_time_index_entry() {
 }
 
 #[test]
-fn flush_writes_the_index_entries_that_a_close_would() {
+fn write_indexes_writes_the_entries_that_a_close_would() {
     let bench = densely_indexed(&Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory"))));
     let log = bench.open();
     (0..500).for_each(|n| _ = lead(&log, 1, n, 100));
     let files = || ["index", "timeindex"].map(|kind| contents(&bench, &name(0, kind)));
 
-    log.flush(false).expect("flushed");
-    let flushed = files();
+    log.write_indexes();
+    let written = files();
     log.close().expect("closed");
 
     let closed = files();
     assert_eq!([closed[0].len(), closed[1].len()], [499 * 8, 499 * 12]);
-    assert!(flushed[0].starts_with(&closed[0]) && flushed[1].starts_with(&closed[1]));
+    assert!(written[0].starts_with(&closed[0]) && written[1].starts_with(&closed[1]));
 }
 
 #[test]

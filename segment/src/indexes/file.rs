@@ -205,6 +205,11 @@ impl<K: Kind> LazyIndex<K> {
         self.changed.load(Ordering::Relaxed)
     }
 
+    /// Returns whether the index is open, and has no entry that awaits a write.
+    pub(crate) fn is_written(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.file.lock().written == open.used())
+    }
+
     fn is_unsaved(&self) -> bool {
         self.open.as_ref().is_some_and(|open| open.is_unsaved)
     }

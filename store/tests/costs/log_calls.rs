@@ -29,12 +29,14 @@ pub(crate) const ROWS: &[Row<Dir>] = &[
     Row::new("search by time", |dir: &mut Dir| dir.search(LATE_MS + 1)).first_linear_in(&[Segments]),
     Row::new("append", Dir::append).pinned(&[(Calls, 1), (Syncs, 0), (Writebacks, 0)]),
     Row::new("flush", |dir: &mut Dir| dir.log.flush(false).unwrap()).after(Dir::append).pinned(&[
-        (Calls, 5),
+        (Calls, 2),
         (Syncs, 1),
         (Writebacks, 0),
     ]),
-    Row::new("truncation", Dir::truncate).after(Dir::append),
-    Row::new("roll", |dir: &mut Dir| _ = dir.log.roll(None).unwrap()).after(Dir::append),
+    Row::new("truncation", Dir::truncate).after(Dir::append).pinned(&[(Calls, 16), (Syncs, 1)]),
+    Row::new("roll", |dir: &mut Dir| _ = dir.log.roll(None).unwrap())
+        .after(Dir::append)
+        .pinned(&[(Calls, 33), (Syncs, 7)]),
     Row::new("retention", |dir: &mut Dir| assert_eq!(dir.log.delete_old_segments().unwrap().deleted, 0)),
     Row::new("checkpoint", |dir: &mut Dir| dir.dir.checkpoint().unwrap()).linear_in(&[Partitions]),
     Row::new("compaction of all logs", Dir::compact_all).after(Dir::overwrite_keys).linear_in(&[Partitions]),

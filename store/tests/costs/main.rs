@@ -12,6 +12,7 @@ mod instructions;
 mod log_calls;
 mod open_calls;
 mod retention;
+mod roll_calls;
 mod sample;
 mod skip;
 mod store_calls;
@@ -21,6 +22,11 @@ mod topic_calls;
 #[test]
 fn costs_of_a_log_grow_only_as_stated() {
     table::check(log_calls::ROWS);
+}
+
+#[test]
+fn costs_of_rolls_grow_only_as_stated() {
+    table::check(roll_calls::ROWS);
 }
 
 #[test]

@@ -6,8 +6,8 @@
 //! - Neither passes a batch whose leader epoch is not in its file.
 //! - The count of file names that need a directory sync increases before a segment enters the list. A flush reads the list
 //!   first and the count second.
-//! - A flush does not sync the active segment's indexes. Recovery rebuilds them after the last resume point. Only a resume
-//!   point and a clean close sync them.
+//! - A flush neither writes nor syncs the active segment's indexes. Recovery rebuilds them after the last resume point. Only a
+//!   resume point and a clean close sync them.
 
 use std::sync::Arc;
 
@@ -48,7 +48,6 @@ impl Log {
     /// ```
     pub fn flush(&self, force_active: bool) -> Result<()> {
         hooks::write_tail(&self.inner)?;
-        self.write_indexes();
         let log_end = self.log_end_offset();
         if force_active {
             let flushed = self.inner.flush_to(log_end, true);
@@ -60,7 +59,7 @@ impl Log {
         self.inner.check_no_dropped_records()
     }
 
-    /// Writes the newest index entries to their files, for other programs that read them. [`flush`](Self::flush) does so too.
+    /// Writes the newest index entries to their files, for other programs that read them.
     ///
     /// The files of the active segment can otherwise lack a few hundred entries. Entries that cannot be written stay in
     /// memory, and the next roll or close reports an error that lasts.

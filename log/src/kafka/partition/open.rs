@@ -529,6 +529,7 @@ impl Inner {
             epoch_file: Mutex::new(None),
             abort_check: Default::default(),
             unsynced_rolls: Default::default(),
+            snapshot_syncs: Default::default(),
             file_tasks: RwLock::new(()),
             // Start at 1, because the previous owner may not have synced the directory.
             dir_changes: AtomicU64::new(1),

@@ -320,7 +320,14 @@ impl Inner {
 
     /// Writes a snapshot of the current producer state, unless one exists. Returns the offset of a new one.
     pub(crate) fn take_snapshot(&self, writer: &mut Writer, durable: bool) -> Result<Option<Offset>> {
-        let offset = writer.producers.take_snapshot(&mut self.snapshots(), durable)?;
+        let taken = writer.producers.take_snapshot(&mut self.snapshots(), durable);
+        match taken {
+            Ok(Some(offset)) => self.snapshot_syncs.note_written(offset, durable, self.marks().durable),
+            Ok(None) => {}
+            Err(_) => self.snapshot_syncs.forget(writer.producers.map_end()),
+        }
+
+        let offset = taken?;
         // After a clean shutdown, Kafka takes a missing snapshot for one without producers.
         if offset.is_some() && !writer.producers.is_empty() {
             self.note_dir_change();
@@ -373,9 +380,10 @@ impl Inner {
             && self.segments().as_slice().len() == 1
     }
 
-    /// Syncs the snapshot at `offset`, if it still exists.
+    /// Syncs the snapshot at `offset`, if it still exists and is not synced yet.
     pub(crate) fn sync_snapshot(&self, offset: Offset) -> Result<()> {
-        self.make_snapshot_durable(offset, |path| self.backend.names().sync_file(path))
+        let sync = || self.make_snapshot_durable(offset, |path| self.backend.names().sync_file(path));
+        self.snapshot_syncs.sync_once(offset, sync)
     }
 
     /// Works like [`sync_snapshot`](Self::sync_snapshot) for a file of an earlier process, whose own sync may have failed.

@@ -2,6 +2,9 @@
 //!
 //! A store bounds its unwritten data with `dirty`, and a roll syncs before it continues. The sync is then short, and a power
 //! loss leaves no gap. Plain `std` keeps Kafka's behaviour.
+//!
+//! Only the batches must be durable before the next segment exists. The indexes and the snapshot follow in the background. Every
+//! flush syncs them before the recovery point passes the segment, and until then a recovery rebuilds them, after a kill too.
 
 use std::sync::Arc;
 
@@ -167,7 +170,8 @@ impl Inner {
             // A store takes the new files from its reserve.
             let avoids_new_files = sealed == Sealed::Obsolete && !self.has_reserve;
             if self.syncs_before_roll() {
-                self.fence_on(active.flush(false).map_err(|e| self.wrap(e)))?;
+                let flushed = Segment::flush_batches(&[&*active]).remove(0);
+                self.fence_on(flushed.map_err(|e| self.wrap(e)))?;
                 // The file may lag behind a sealed segment only while that is marked as unsynced.
                 self.write_new_epochs()?;
                 // A power loss must not leave the second segment without the first, which would look lost.

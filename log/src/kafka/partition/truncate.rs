@@ -1,6 +1,8 @@
 //! Truncating a log, partially or fully.
 //!
 //! - A truncation is durable before the next append. Otherwise, removed batches could reappear between new ones.
+//! - A truncation syncs the folder only if a name in it may have changed. The removal of segments and snapshots has its own sync,
+//!   and an open after a kill syncs the names that it has inherited.
 //! - A truncation first flushes its log and commits a *release*, which voids that log's earlier chunks. In a store, it frees
 //!   all entries instead.
 
@@ -334,6 +336,7 @@ impl Inner {
         let has_aborts = segments.with_aborts_from(kept_base).next().is_some();
         // The producer of a removed marker may have expired, and its transaction is open again.
         let replay = if has_aborts { Replay::Always } else { Replay::IfProducers };
+        let lowers_start = offset < self.marks().log_start;
         self.withdraw_offsets_above(writer, deferred, offset, &bases)?;
         writer.cuts += u64::from(!gone.is_empty());
         self.settle_cut(offset);
@@ -369,6 +372,10 @@ impl Inner {
             let place = LogPosition { segment: active.base_offset(), position: active.size() };
             marks.set_log_end(offset, place);
             marks.log_start = marks.log_start.min(offset);
+        }
+        // The transaction index may be gone. The files that were removed below the former log start must not return either.
+        if has_aborts || lowers_start {
+            self.note_dir_change();
         }
         self.sync_truncation(&active)?;
 
@@ -409,7 +416,8 @@ impl Inner {
 
     /// Syncs a truncation. Otherwise, after a power failure, removed batches could reappear among newer ones.
     fn sync_truncation(&self, active: &Segment) -> Result<()> {
-        self.backend.names().sync_dir(&self.dir)?;
+        self.sync_removal()?;
+        self.sync_dir_changes()?;
         self.fence_on(active.flush(false).map_err(|e| self.wrap(e)))
     }
 

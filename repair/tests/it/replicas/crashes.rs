@@ -342,15 +342,19 @@ fn records_that_a_crash_brings_back_have_their_epochs() {
 fn a_failed_sync_does_not_discard_the_only_record_of_a_producer() {
     let disk = Arc::new(PowerLoss::new());
     let faulty = Arc::new(Faulty::new(disk.clone()));
-    let node = Node::with(LogDirOptions { scheduler: Arc::new(Busy), ..LogDirOptions::new(faulty.clone()) })
-        .unwrap();
+    let options = || LogDirOptions { scheduler: Arc::new(Busy), ..LogDirOptions::new(faulty.clone()) };
+    let node = Node::with(options()).unwrap();
     node.send_once();
     node.log.roll(None).unwrap();
     node.put("later");
     node.expose();
     node.log.increment_log_start_offset(at(1)).unwrap();
     node.log.delete_old_segments().unwrap();
+    node.log.abandon();
+    drop(node);
 
+    // The deletion has synced the snapshot, so only the next process syncs it again.
+    let node = Node::with(options()).unwrap();
     faulty.inject(Fault::on(Call::SyncFile).role("snapshot"));
     node.log.flush(false).unwrap_err();
     node.log.abandon();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_index::internal::round_down;
-use kseg_io_backends::{Op, OpenHow, RawFile, Verdict, write_all};
+use kseg_io_backends::{Done, Op, OpenHow, RawFile, Verdict, write_all};
 
 use super::kept::KeptFile;
 use super::view::Kind;
@@ -234,6 +234,19 @@ impl<K: Kind> LazyIndex<K> {
 
     /// Syncs the written entries and the length of an open index. A missing file is ignored, because it is rebuilt.
     pub(crate) fn sync(&self) -> Result<()> {
+        self.sync_with(|file, sync| file.submit(sync).wait())
+    }
+
+    /// Works like [`sync`](Self::sync), and calls `meanwhile` during the sync, if there is one.
+    pub(crate) fn sync_during(&self, meanwhile: impl FnOnce()) -> Result<()> {
+        self.sync_with(|file, sync| {
+            let ticket = file.start(sync);
+            meanwhile();
+            ticket.wait()
+        })
+    }
+
+    fn sync_with(&self, run: impl FnOnce(Arc<dyn RawFile>, Op) -> Done) -> Result<()> {
         if !self.is_open() {
             return Ok(());
         }
@@ -242,7 +255,7 @@ impl<K: Kind> LazyIndex<K> {
             Err(error) if error.has_verdict(Verdict::Absent) => return Ok(()),
             file => file?,
         };
-        self.syncs.run(&self.path, || file.submit(Op::Flush { metadata: true }).wait().result.map(drop))?;
+        self.syncs.run(&self.path, || run(file, Op::Flush { metadata: true }).result.map(drop))?;
         Ok(())
     }
 }
