@@ -53,7 +53,7 @@ pub struct OwnedRecord {
     pub key: Option<Bytes>,
     /// The value, or `None` for a tombstone.
     pub value: Option<Bytes>,
-    /// The headers, in order.
+    /// The headers, in order. Those of a copied record share one allocation.
     pub headers: Vec<OwnedHeader>,
 }
 
@@ -81,13 +81,8 @@ impl OwnedRecord {
             });
         }
 
-        // The headers share one allocation, because those of small fields cannot fail without an abort.
-        let encoded = Bytes::from(try_copy(record.headers)?);
         let mut headers = try_with_capacity(count)?;
-        headers.extend(Headers { bytes: &encoded, left: record.header_count }.map(|header| OwnedHeader {
-            key: encoded.slice_ref(header.key),
-            value: header.value.map(|value| encoded.slice_ref(value)),
-        }));
+        share_headers(Bytes::from(try_copy(record.headers)?), record.header_count, &mut headers);
 
         Ok(OwnedRecord {
             offset: record.offset(),
@@ -98,6 +93,21 @@ impl OwnedRecord {
             headers,
         })
     }
+}
+
+/// Appends the `count` headers in `encoded` to `headers`. Their keys and values share its allocation.
+fn share_headers(encoded: Bytes, count: u32, headers: &mut Vec<OwnedHeader>) {
+    let share = |field: &[u8]| encoded.slice_ref(field);
+    for header in (Headers { bytes: &encoded, left: count }) {
+        headers.push(OwnedHeader { key: share(header.key), value: header.value.map(share) });
+    }
+}
+
+#[inline(never)]
+fn copy_headers(encoded: &[u8], count: u32) -> Vec<OwnedHeader> {
+    let mut headers = Vec::with_capacity(count as usize);
+    share_headers(Bytes::copy_from_slice(encoded), count, &mut headers);
+    headers
 }
 
 /// Copies `bytes`, or fails if there is no memory for them.
@@ -144,7 +154,10 @@ impl From<Record<'_>> for OwnedRecord {
             sequence: record.sequence(),
             key: record.key().map(Bytes::copy_from_slice),
             value: record.value().map(Bytes::copy_from_slice),
-            headers: record.headers().map(OwnedHeader::from).collect(),
+            headers: match record.header_count {
+                0 => Vec::new(),
+                count => copy_headers(record.headers, count),
+            },
         }
     }
 }

@@ -81,3 +81,19 @@ fn owned_records_round_trip_through_serde() {
     );
     assert!(serde_json::from_str::<OwnedRecord>(r#"{"offset":"x"}"#).is_err());
 }
+
+#[test]
+fn the_headers_of_a_copy_share_one_allocation() {
+    let mut builder = RecordBatchBuilder::new(options());
+    builder.append(None, None, None, &[(b"ab", Some(b"c")), (b"d", None)]).unwrap();
+    let mut bytes = BytesMut::new();
+    builder.finish(&mut bytes).unwrap();
+
+    let mut scratch = Vec::new();
+    let mut records = Batch::parse(&bytes).unwrap().records(&mut scratch, LIMIT).unwrap();
+    let headers = OwnedRecord::from(records.next().unwrap().unwrap()).headers;
+
+    // A length of one byte precedes each field.
+    let fields = [&headers[0].key, headers[0].value.as_ref().unwrap(), &headers[1].key];
+    assert_eq!(fields.map(|field| field.as_ptr().addr() - fields[0].as_ptr().addr()), [0, 3, 5]);
+}
