@@ -8,6 +8,7 @@ mod json_fields;
 mod metadata;
 mod report;
 mod segment;
+mod text;
 
 use std::io::IsTerminal;
 use std::os::unix::fs::MetadataExt;

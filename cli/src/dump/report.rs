@@ -16,6 +16,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::json_fields::{BatchFields, ControlFields, DecodedFields, InFile};
+use super::text::{Times, put_bytes, put_escaped, put_number};
 use crate::compat::Json;
 use crate::error::{Error, InvalidData, Result, undecoded};
 use crate::json::{Bytes, Object, write_line, write_record};
@@ -38,6 +39,7 @@ pub(super) struct Report {
     json: bool,
     full: bool,
     lines: Vec<u8>,
+    times: Times,
     problems: u64,
     /// The number of problems before the current file.
     earlier_problems: u64,
@@ -216,36 +218,45 @@ impl Report {
             );
             return self.sent_if_many();
         }
-        let mut line = format!("    @{}", record.offset());
+
+        let limit = if self.full { usize::MAX } else { SHOWN };
+        let out = &mut self.lines;
+        put_number(out, "    @", record.offset().get());
         if let Some(timestamp) = record.timestamp() {
-            put(&mut line, format_args!(" {}", time::format(timestamp.get())));
+            out.push(b' ');
+            self.times.put(out, timestamp.get());
         }
         if let Some(sequence) = record.sequence() {
-            put(&mut line, format_args!(" seq={sequence}"));
+            put_number(out, " seq=", sequence.get());
         }
         if let Some(kind) = control_type(batch, record) {
-            put(&mut line, format_args!(" {} ({})", kind.name(), kind.get()));
+            let mut rest = format!(" {} ({})", kind.name(), kind.get());
             if let Some(epoch) = coordinator_epoch(kind, record) {
-                put(&mut line, format_args!(" coordinator-epoch={epoch}"));
+                put(&mut rest, format_args!(" coordinator-epoch={epoch}"));
             }
-            return self.text(&line);
+            return self.text(&rest);
         }
+
         if let Some(Ok(decoded)) = &decoded {
-            line += &decoded_text(decoded);
+            out.extend_from_slice(decoded_text(decoded).as_bytes());
         } else {
-            put(&mut line, format_args!(" key={}", self.shown(record.key())));
-            put(&mut line, format_args!(" value={}", self.shown(record.value())));
+            out.extend_from_slice(b" key=");
+            put_bytes(out, record.key(), limit);
+            out.extend_from_slice(b" value=");
+            put_bytes(out, record.value(), limit);
         }
-        if let Some(Err(error)) = decoded {
-            put(&mut line, format_args!(" (not decoded: {})", undecoded(&error)));
+        if let Some(Err(error)) = &decoded {
+            out.extend_from_slice(format!(" (not decoded: {})", undecoded(error)).as_bytes());
         }
+
         for header in record.headers() {
-            put(
-                &mut line,
-                format_args!(" h:{}={}", header.key_lossy().escape_debug(), self.shown(header.value)),
-            );
+            out.extend_from_slice(b" h:");
+            put_escaped(out, &header.key_lossy());
+            out.push(b'=');
+            put_bytes(out, header.value, limit);
         }
-        self.text(&line)
+        out.push(b'\n');
+        self.sent_if_many()
     }
 
     /// Prints an entry. `kind` is its JSON type.
@@ -330,30 +341,6 @@ impl Report {
         let (path, position, line) = (finding.path.clone(), Some(place(finding)), finding.line);
         let error = InvalidData { path, position, offset, line, message: message.clone(), remedy: None };
         self.text(&ui::paint(tone, format!("  {level} {code} {name}: {error}")))
-    }
-
-    /// Formats bytes as quoted text or hexadecimal. A shortened value ends with the number of omitted bytes.
-    fn shown(&self, bytes: Option<&[u8]>) -> String {
-        let Some(bytes) = bytes else { return "null".to_owned() };
-        let limit = if self.full { usize::MAX } else { SHOWN };
-        match std::str::from_utf8(bytes) {
-            Ok(text) if text.chars().all(|c| !c.is_control() || c.is_whitespace()) => {
-                let short: String = text.chars().take(limit).collect();
-                let rest = bytes.len() - short.len();
-                let more = if rest > 0 { format!("+{rest}B") } else { String::new() };
-                format!("\"{}\"{more}", short.escape_debug())
-            }
-            _ => {
-                let short = &bytes[..bytes.len().min(limit)];
-                let rest = bytes.len() - short.len();
-                let more = if rest > 0 { format!("+{rest}B") } else { String::new() };
-                let mut text = String::from("0x");
-                for byte in short {
-                    put(&mut text, format_args!("{byte:02x}"));
-                }
-                text + &more
-            }
-        }
     }
 }
 
