@@ -144,8 +144,12 @@ impl Consumer {
     /// # Errors
     ///
     /// The same as [`next_batch`](Self::next_batch).
+    #[inline]
     pub fn recv(&mut self) -> Result<(u32, StoredRecord)> {
-        block_on(self.recv_async())
+        match self.recv_buffered() {
+            Some(delivery) => Ok(delivery),
+            None => block_on(self.fill_and_recv()),
+        }
     }
 
     /// Works like [`recv`](Self::recv) without blocking the thread.
@@ -154,6 +158,32 @@ impl Consumer {
     ///
     /// The same as [`next_batch`](Self::next_batch).
     pub async fn recv_async(&mut self) -> Result<(u32, StoredRecord)> {
+        match self.recv_buffered() {
+            Some(delivery) => Ok(delivery),
+            None => self.fill_and_recv().await,
+        }
+    }
+
+    /// Delivers the next record without a poll, if the stream has already read the one after it.
+    #[inline(always)]
+    fn recv_buffered(&mut self) -> Option<(u32, StoredRecord)> {
+        let stream = self.stream.as_mut().filter(|_| self.running.is_none())?;
+        self.failed_partition = None;
+        if !self.buffer.is_empty() {
+            return stream.has_buffered().then(|| self.finish_record());
+        }
+
+        let (index, record) = stream.next_buffered()?;
+        if !stream.has_buffered() {
+            self.push_record((index, record));
+            return None;
+        }
+
+        self.member(index).done = record.offset() + 1;
+        Some((index, record))
+    }
+
+    async fn fill_and_recv(&mut self) -> Result<(u32, StoredRecord)> {
         // The search for a second record passes a lost tail, which would otherwise count as lag.
         let limit = Limit { records: 2, bytes: usize::MAX };
         loop {
@@ -274,8 +304,7 @@ impl Consumer {
 
             let error = match Pin::new(&mut *stream).poll_next(context) {
                 Poll::Ready(Some(Ok(delivery))) => {
-                    self.buffer_bytes += delivery.1.memory_size();
-                    self.buffer.push_back(delivery);
+                    self.push_record(delivery);
                     continue;
                 }
                 Poll::Ready(Some(Err(error))) => error,
@@ -340,6 +369,11 @@ impl Consumer {
         ((member + self.seeks) % count) as usize
     }
 
+    fn push_record(&mut self, delivery: (u32, StoredRecord)) {
+        self.buffer_bytes += delivery.1.memory_size();
+        self.buffer.push_back(delivery);
+    }
+
     /// Removes the first record of the buffer, and counts it as done.
     fn finish_record(&mut self) -> (u32, StoredRecord) {
         let (index, record) = self.buffer.pop_front().expect("only a buffered record is delivered");
@@ -363,6 +397,7 @@ impl Consumer {
         has_moved
     }
 
+    #[inline]
     fn member(&mut self, index: u32) -> &mut Member {
         self.members.get_mut(&index).expect("the consumer has the partition")
     }

@@ -121,6 +121,7 @@ impl Cursor {
         Cursor::new(RecordOrigin::ReadOnly(FileSource::new(reader, backend)), buffer)
     }
 
+    #[inline]
     pub(crate) fn position(&self) -> u64 {
         self.buffer.position().get().cast_unsigned()
     }

@@ -71,16 +71,19 @@ impl StoredRecord {
     }
 
     /// Returns the record's offset in its partition.
+    #[inline]
     pub fn offset(&self) -> u64 {
         self.0.offset.get().cast_unsigned()
     }
 
     /// Returns the key, if the record has one.
+    #[inline]
     pub fn key(&self) -> Option<&[u8]> {
         self.0.key.as_deref()
     }
 
     /// Returns the value, or `None` for a tombstone.
+    #[inline]
     pub fn value(&self) -> Option<&[u8]> {
         self.0.value.as_deref()
     }

@@ -119,6 +119,26 @@ impl RecordStream {
         Some(cursor.position()).filter(|&position| position > self.next_offset)
     }
 
+    /// Returns whether the next record is in the stream's own buffer.
+    #[inline(always)]
+    pub(super) fn has_buffered(&mut self) -> bool {
+        let State::Buffered(cursor) = &mut self.state else { return false };
+        self.shared.is_empty() && (cursor.buffer.has_record() || cursor.advance_buffered())
+    }
+
+    /// Returns the record that [`has_buffered`](Self::has_buffered) has found. After an error, it stays the next one.
+    #[inline(always)]
+    pub(super) fn take_buffered(&mut self) -> Result<Option<StoredRecord>> {
+        let State::Buffered(cursor) = &mut self.state else { return Ok(None) };
+        let Some(record) = cursor.take_owned()? else { return Ok(None) };
+
+        if self.recent.is_shared() {
+            self.recent.offer(&record.0);
+        }
+        self.next_offset = cursor.position();
+        Ok(Some(record))
+    }
+
     /// Takes the next records from another stream if possible. Returns whether the stream has such records.
     fn take_shared(&mut self) -> bool {
         if !self.shared.is_empty() || !self.recent.is_shared() {
@@ -167,18 +187,15 @@ impl Stream for RecordStream {
                 return Poll::Ready(Some(Ok(record)));
             }
 
+            if self.has_buffered() {
+                let taken = self.take_buffered().inspect_err(|_| self.state = State::Ended);
+                return Poll::Ready(taken.transpose());
+            }
+
             // An error leaves the stream ended.
             self.state = match mem::replace(&mut self.state, State::Ended) {
-                State::Buffered(mut cursor) => {
-                    if cursor.advance_buffered() {
-                        let record = cursor.take_owned()?;
-                        if let Some(record) = record.as_ref().filter(|_| self.recent.is_shared()) {
-                            self.recent.offer(&record.0);
-                        }
-                        self.next_offset = cursor.position();
-                        self.state = State::Buffered(cursor);
-                        return Poll::Ready(record.map(Ok));
-                    } else if let RecordOrigin::Open(log, _) = &cursor.source
+                State::Buffered(cursor) => {
+                    if let RecordOrigin::Open(log, _) = &cursor.source
                         && !cursor.is_in_archive()
                     {
                         let readable = log.readable(&cursor.buffer);

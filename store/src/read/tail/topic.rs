@@ -149,6 +149,25 @@ impl TopicStream {
         self.turn.is_none() && self.ready.lock().slots.is_empty()
     }
 
+    /// Returns whether the member that has the turn has another record in its buffer.
+    #[inline(always)]
+    pub(crate) fn has_buffered(&mut self) -> bool {
+        self.turn.is_some_and(|slot| self.members[slot].stream.has_buffered())
+    }
+
+    /// Returns the next record if it is in that buffer. Leaves errors to the next poll.
+    #[inline(always)]
+    pub(crate) fn next_buffered(&mut self) -> Option<(u32, StoredRecord)> {
+        let Member { index, stream, .. } = &mut self.members[self.turn?];
+        if !stream.has_buffered() {
+            return None;
+        }
+
+        let record = stream.take_buffered().ok()??;
+        self.served = true;
+        Some((*index, record))
+    }
+
     /// Gives the turn to the next member that is ready. If it has to wait for the device, starts later members' reads too.
     fn begin_turn(&mut self) {
         self.turn = self.ready.lock().pop();
@@ -184,6 +203,10 @@ impl Stream for TopicStream {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
+        if let Some(delivery) = this.next_buffered() {
+            return Poll::Ready(Some(Ok(delivery)));
+        }
+
         if let Some(slot) = this.turn.filter(|_| this.served)
             && this.members[slot].stream.release_if_exhausted()
         {
