@@ -125,6 +125,8 @@ struct Shared {
     states: States,
     marks: BTreeMap<TopicPartition, UncleanableMark>,
     checkpoints: Checkpoints,
+    /// The monotonic time of the next write of the checkpoints, while several passes share them.
+    shared_write_ms: Option<i64>,
     rounds: BTreeMap<TopicPartition, (Offset, RoundStats)>,
     totals: Totals,
     last_failure: Option<(TopicPartition, Uncleanable)>,
@@ -208,6 +210,7 @@ impl Manager {
                 states: States::default(),
                 marks: BTreeMap::new(),
                 checkpoints: Checkpoints::new(backend),
+                shared_write_ms: None,
                 rounds: BTreeMap::new(),
                 totals: Totals::default(),
                 last_failure: None,
@@ -354,9 +357,17 @@ impl Manager {
         logs.into_iter().map(|(partition, managed)| shared.status(partition, &managed, now)).collect()
     }
 
-    /// Writes the checkpoints that are only in memory, and returns the failures.
+    /// Writes the checkpoints that are only in memory, and returns the failures. Waits for a write that passes share.
     fn write_raised(&self, shared: &mut MutexGuard<'_, Shared>) -> Vec<(TopicPartition, Error)> {
         let mut failed = Vec::new();
+        if let Some(due_ms) = &mut shared.shared_write_ms {
+            let now_ms = self.monotonic.now_ms();
+            if now_ms < *due_ms {
+                return failed;
+            }
+            *due_ms = now_ms.saturating_add(threads::SHARED_WRITE_MS);
+        }
+
         for (dir, partition) in shared.checkpoints.unwritten() {
             if let Err(error) = shared.write_checkpoint(&partition, &dir, None, None) {
                 self.mark(shared, &partition, &error);

@@ -17,7 +17,7 @@ use crate::sync::{AtomicBool, JoinHandle, Ordering, note_drop, sleep, spawn};
 /// The time after which a thread ends its pass, to apply retention and to rank the logs again.
 const THREAD_PASS_MS: i64 = 1000;
 /// The time during which the rounds of a pass share a write of the checkpoints.
-const SHARED_WRITE_MS: i64 = 1000;
+pub(super) const SHARED_WRITE_MS: i64 = 1000;
 
 /// The time at which the end of a round reaches the checkpoint file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -211,6 +211,18 @@ impl Manager {
         self.run_pass(&StopFlag::new(), host, cleaner, Some(&mut || true))
     }
 
+    /// Calls `passes`, whose rounds share their writes of the checkpoints like those of one pass. Also returns the failures of
+    /// the last write.
+    #[doc(hidden)]
+    pub fn sharing_writes<T>(&self, passes: impl FnOnce() -> T) -> (T, Vec<(TopicPartition, Error)>) {
+        self.shared.lock().shared_write_ms = Some(self.monotonic.now_ms().saturating_add(SHARED_WRITE_MS));
+        let result = passes();
+
+        let mut shared = self.shared.lock();
+        shared.shared_write_ms = None;
+        (result, self.write_raised(&mut shared))
+    }
+
     /// Runs a pass. Without `proceed`, it has at most one round.
     fn run_pass(
         &self,
@@ -319,6 +331,8 @@ impl Manager {
     ) -> Result<Outcome> {
         let mut shared = self.shared.lock();
         let ended = shared.states.done(partition);
+        // The end of the pass writes a shared checkpoint that is due.
+        let write = shared.shared_write_ms.map_or(write, |_| CheckpointWrite::DueAt(i64::MAX));
         let written = match (&ended, end, shared.logs.get(partition).cloned()) {
             (Ok(Outcome::Completed), Some(end), Some(managed)) => match write {
                 CheckpointWrite::DueAt(due_ms) if self.monotonic.now_ms() < due_ms => {

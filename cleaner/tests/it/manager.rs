@@ -271,6 +271,28 @@ fn a_round_writes_its_checkpoint_and_drops_stray_entries() {
 }
 
 #[test]
+fn passes_can_share_a_write_of_their_checkpoints_for_a_second() {
+    let mut pool = Pool::new();
+    let manager = pool.manager.clone();
+    let clean = |pool: &mut Pool, partition| {
+        fill(&pool.log("/d0", partition, &[]), 4);
+        assert_eq!((pool.cleaned(), pool.cleaned()), (Some(partition), None));
+        pool.text("/d0")
+    };
+
+    let ((), failed) = manager.sharing_writes(|| {
+        assert_eq!(clean(&mut pool, 0), "0\n0\n");
+        assert_eq!(clean(&mut pool, 1), "0\n0\n");
+        pool.clock.set(NOW + 1000);
+        assert_eq!(clean(&mut pool, 2), "0\n2\nt 0 4\nt 1 4\n");
+    });
+
+    assert!(failed.is_empty());
+    assert_eq!(pool.text("/d0"), "0\n3\nt 0 4\nt 1 4\nt 2 4\n");
+    assert!(clean(&mut pool, 3).ends_with("t 3 4\n"));
+}
+
+#[test]
 fn checkpoints_are_lowered_moved_and_removed() {
     let mut pool = Pool::new();
     let logs: Vec<_> = (0..2).map(|n| pool.log("/d0", n, &[])).collect();

@@ -26,10 +26,17 @@ pub(super) fn run(work: &CleanCommand<'_>, stop: &StopSignal) -> Result<bool> {
     let mut out = Output::new(work);
     let done = data_dir::with(&work.common.dir, Access::Write, options, &work.sources, |data| {
         let logs = open_logs(work, data, &manager, &mut out)?;
-        stop.run_cancellable(
-            || end_rounds(&manager),
-            || clean_logs(work, &manager, &mut cleaner, &logs, stop, &mut out),
-        )
+        let (cleaned, unwritten) = manager.sharing_writes(|| {
+            stop.run_cancellable(
+                || end_rounds(&manager),
+                || clean_logs(work, &manager, &mut cleaner, &logs, stop, &mut out),
+            )
+        });
+
+        for (partition, error) in unwritten {
+            out.error(&partition, error);
+        }
+        cleaned
     });
     done.and(out.print())
 }
