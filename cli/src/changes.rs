@@ -94,14 +94,11 @@ impl Change {
     }
 }
 
-/// Returns the gaps between the segments in `folder` that may be losses. Compaction would make them look legitimate.
-pub(crate) fn unexplained_gaps(folder: &Path) -> Vec<Change> {
-    // Opening or reading the log reports damaged files.
-    let Ok(reader) = crate::read::open_log(folder) else { return Vec::new() };
-
+/// Returns the `warnings` about gaps in `folder` that may be losses. Compaction would make them look legitimate.
+pub(crate) fn unexplained_gaps(folder: &Path, warnings: &[ReadWarning]) -> Vec<Change> {
     let mut gaps = Vec::new();
-    for warning in reader.gaps().flatten() {
-        if let ReadWarning::UnexplainedGap(range) = &warning {
+    for warning in warnings {
+        if let ReadWarning::UnexplainedGap(range) = warning {
             let gap = Change::new(Kind::UnexplainedGap, folder, warning.to_string());
             gaps.push(gap.offsets(range.start, Some(range.end)));
         }

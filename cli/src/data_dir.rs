@@ -17,8 +17,9 @@ use kseg_repair::internal::single_file;
 use crate::changes::{self, Change, Kind};
 use crate::config::KnownSources;
 use crate::error::{Error, Result};
-use crate::losses;
+use crate::losses::{self, Inspection};
 use crate::node::METADATA_FOLDER;
+use crate::read;
 use crate::stderr::errln;
 use crate::target::{Target, parent};
 
@@ -154,21 +155,24 @@ impl DataDir {
         mut report: impl FnMut(Change),
     ) -> Result<Arc<Log>> {
         let folder = self.dir.path().join(partition.to_string());
-        if self.access == Access::ReadOnly {
-            crate::read::check_replayed(&folder)?;
-        }
+        let reader = match self.access {
+            Access::ReadOnly => read::inspect_replayed(&folder)?,
+            Access::Write | Access::Create => read::inspect(&folder),
+        };
         check_not_rotated(&*self.backend, &folder)?;
-        losses::refuse(losses::of_log(&folder), &folder, &mut report)?;
+        let Inspection { losses, gaps } = losses::inspect(&folder, reader);
+        losses::refuse(losses, &folder, &mut report)?;
 
         self.replayed.lock().unwrap_or_else(PoisonError::into_inner).remove(partition);
         let before = list(&*self.backend, &folder);
-        let gaps = changes::unexplained_gaps(&folder);
         let opened = match self.access {
             Access::Create => self.dir.get_or_create(partition, None).map(Some),
             Access::ReadOnly | Access::Write => self.dir.get(partition),
         };
-        if let (Some(before), Some(after)) = (before, list(&*self.backend, &folder)) {
-            let id_file = PartitionMetadata::FILE_NAME;
+        let id_file = PartitionMetadata::FILE_NAME;
+        if let Some(before) = before.filter(|before| opened.is_err() || !before.contains_key(id_file))
+            && let Some(after) = list(&*self.backend, &folder)
+        {
             if !before.contains_key(id_file) && after.contains_key(id_file) {
                 report(Change::new(
                     Kind::Maintenance,
@@ -244,9 +248,9 @@ pub(crate) fn open_lone_log(
     mut report: impl FnMut(Change),
 ) -> Result<Arc<Log>> {
     check_not_rotated(&*options.backend, folder)?;
-    losses::refuse(losses::of_log(folder), folder, &mut report)?;
+    let Inspection { losses, gaps } = losses::inspect(folder, read::inspect(folder));
+    losses::refuse(losses, folder, &mut report)?;
 
-    let gaps = changes::unexplained_gaps(folder);
     let log = Log::open_unreplicated(folder, options)?;
     check_recovery(&log, gaps, report)?;
     Ok(Arc::new(log))

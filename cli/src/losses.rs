@@ -7,13 +7,13 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use kseg_io_backends::StdBackend;
-use kseg_log::TopicPartition;
 use kseg_log::config::ConfigSources;
 use kseg_log::directory::DirKind;
 use kseg_log::internal::inspect::{DirSnapshot, has_own_checkpoint};
 use kseg_log::read::{ReadError, ReadEvent, ReadWarning};
+use kseg_log::{LogReader, TopicPartition};
 
-use crate::changes::{Change, Kind};
+use crate::changes::{Change, Kind, unexplained_gaps};
 use crate::config::newer_node;
 use crate::data_dir::Access;
 use crate::error::{Error, Result};
@@ -116,7 +116,27 @@ pub(crate) fn missing_folders(
 
 /// Returns the losses before, between and after the segments in `folder`. A read of the records reports damage.
 pub(crate) fn of_log(folder: &Path) -> Vec<Change> {
-    let warnings = match read_ends(folder) {
+    inspect(folder, read::inspect(folder)).losses
+}
+
+/// The findings of a reader about the offsets that a log lacks.
+pub(crate) struct Inspection {
+    pub(crate) losses: Vec<Change>,
+    /// The gaps between segments that are neither losses nor explained by compaction.
+    pub(crate) gaps: Vec<Change>,
+}
+
+/// Inspects the log in `folder` with the reader that was `opened` on it.
+pub(crate) fn inspect(folder: &Path, opened: Result<LogReader, ReadError>) -> Inspection {
+    let between = Vec::from_iter(opened.iter().flat_map(LogReader::gaps).flatten());
+    let gaps = unexplained_gaps(folder, &between);
+
+    let losses = of_warnings(folder, opened.and_then(|reader| read_ends(reader, between)));
+    Inspection { losses, gaps }
+}
+
+fn of_warnings(folder: &Path, warnings: Result<Vec<ReadWarning>, ReadError>) -> Vec<Change> {
+    let warnings = match warnings {
         Ok(warnings) => warnings,
         Err(ReadError::Log(kseg_log::Error::Lost { path, cause, .. })) => {
             return vec![Change::new(Kind::Missing, &path, cause)];
@@ -134,10 +154,8 @@ pub(crate) fn of_log(folder: &Path) -> Vec<Change> {
     losses
 }
 
-/// Reads the start of the log and the end of each segment, and returns the reader's warnings.
-fn read_ends(folder: &Path) -> Result<Vec<ReadWarning>, ReadError> {
-    let mut reader = read::inspect(folder)?;
-    let mut warnings = Vec::from_iter(reader.gaps().flatten());
+/// Reads the start and the end of the log, and adds the reader's warnings to `warnings`.
+fn read_ends(mut reader: LogReader, mut warnings: Vec<ReadWarning>) -> Result<Vec<ReadWarning>, ReadError> {
     while let Ok(Some(ReadEvent::Warning(warning))) = reader.next_event() {
         warnings.push(warning);
     }

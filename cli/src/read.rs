@@ -53,10 +53,16 @@ pub(crate) fn is_offloaded(dir: &Path) -> bool {
 
 /// Warns about the records that a command which reads only segments leaves out. Fails if some need a repair first.
 pub(crate) fn check_replayed(dir: &Path) -> Result<()> {
-    if let Err(error @ ReadError::ReplayNeeded { .. }) = Log::open_read_only(dir, Arc::new(StdBackend::new()))
-    {
-        return Err(error.into());
-    }
+    inspect_replayed(dir).map(drop)
+}
+
+/// Works like [`check_replayed`], and returns the result of [`inspect`] for further checks.
+pub(crate) fn inspect_replayed(dir: &Path) -> Result<Result<LogReader, ReadError>> {
+    let opened = match inspect(dir) {
+        Err(error @ ReadError::ReplayNeeded { .. }) => return Err(error.into()),
+        opened => opened,
+    };
+
     // The command itself reports a folder that cannot be read.
     if let Ok(Some(offsets)) = kseg_log::internal::inspect::only_in_journal(&StdBackend::new(), dir) {
         let (first, last) = (offsets.start, offsets.end.get() - 1);
@@ -65,7 +71,7 @@ pub(crate) fn check_replayed(dir: &Path) -> Result<()> {
         );
         crate::stderr::errln!("kseg: warning: {}", Error::invalid(dir, note));
     }
-    Ok(())
+    Ok(opened)
 }
 
 /// Returns the log end offset according to the partition's files.

@@ -98,16 +98,21 @@ impl FolderStamps {
     /// Lists `dir`, and returns its entries with their stamps.
     pub fn list(backend: &dyn Backend, dir: &Path) -> Result<(Vec<Entry>, FolderStamps), IoError> {
         let entries = backend.names().list(dir)?;
+        let stamps = FolderStamps::of_entries(backend, dir, &entries);
+        Ok((entries, stamps))
+    }
+
+    fn of_entries(backend: &dyn Backend, dir: &Path, entries: &[Entry]) -> FolderStamps {
         let stamp = |entry: &Entry| {
             (entry.name.clone(), Stamp::of(backend, &dir.join(&entry.name)).unwrap_or_default())
         };
-        let stamps = FolderStamps(entries.iter().map(stamp).collect());
-        Ok((entries, stamps))
+        FolderStamps(entries.iter().map(stamp).collect())
     }
 
     /// Returns the stamps of `dir`, or none if it cannot be listed.
     pub fn of(backend: &dyn Backend, dir: &Path) -> FolderStamps {
-        FolderStamps::list(backend, dir).unwrap_or_default().1
+        let names = backend.names().list_names(dir).unwrap_or_default();
+        FolderStamps::of_entries(backend, dir, &names)
     }
 
     /// Returns whether no `.log` file was deleted, replaced or truncated before the `later` stamps were taken.
