@@ -198,7 +198,7 @@ impl ReadOnlyPartition {
         let mut log = self.open()?;
         let time = to_timestamp(time);
         log.seek_to_timestamp(time).map_err(read_error)?;
-        self.check_local(log.log_start_offset().map_err(read_error)?, |part| part.newest_ms >= time.get())?;
+        self.check_local(log.known_start(), |part| part.newest_ms >= time.get())?;
         Ok(self.read_to_end(log))
     }
 

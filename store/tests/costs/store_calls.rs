@@ -19,10 +19,13 @@ pub(crate) const ROWS: &[Row<OpenStore>] = &[
     Row::new("get", OpenStore::get).pinned(&[(Calls, 1)]),
     Row::new("read of the last record", OpenStore::read_last),
     Row::new("search by time", OpenStore::search).first_linear_in(&[Segments]),
-    Row::new("read-only get", OpenStore::get_read_only).after(OpenStore::open_read_only),
+    Row::new("read-only get", OpenStore::get_read_only)
+        .after(OpenStore::open_read_only)
+        .pinned(&[(Calls, 44)]),
     Row::new("read-only search by time", OpenStore::search_read_only)
         .after(OpenStore::open_read_only)
-        .linear_in(&[Segments]),
+        .linear_in(&[Segments])
+        .pinned(&[(Calls, 102)]),
     Row::new("read-only poll", OpenStore::poll_read_only).after(OpenStore::open_read_only),
     Row::new("durable append", OpenStore::append).pinned(&[(Calls, 6), (Syncs, 1), (Writebacks, 0)]),
     Row::new("transaction", OpenStore::transact).pinned(&[(Calls, 7), (Syncs, 1), (Writebacks, 0)]),

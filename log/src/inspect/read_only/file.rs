@@ -25,6 +25,8 @@ pub struct BufferedFile {
     buffer: Vec<u8>,
     buffer_at: u64,
     read_ahead: usize,
+    /// The size to which `read_ahead` grows with the reads.
+    read_ahead_max: usize,
     refilled: bool,
     data_end: Option<u64>,
 }
@@ -48,6 +50,7 @@ impl BufferedFile {
             buffer: Vec::new(),
             buffer_at: 0,
             read_ahead: SEQUENTIAL,
+            read_ahead_max: SEQUENTIAL,
             refilled: false,
             data_end: None,
         })
@@ -55,7 +58,7 @@ impl BufferedFile {
 
     /// Opens a file whose bytes are all checksummed.
     pub fn open_to_verify(backend: &dyn Backend, path: &Path) -> Result<Self> {
-        Ok(Self { read_ahead: CACHED, ..Self::open(backend, path)? })
+        Ok(Self { read_ahead: CACHED, read_ahead_max: CACHED, ..Self::open(backend, path)? })
     }
 
     /// Discards the buffer and reads the file size again.
@@ -81,6 +84,12 @@ impl BufferedFile {
     /// Selects a small read-ahead for scattered reads, or a large one for sequential reads.
     pub(super) fn set_scattered(&mut self, scattered: bool) {
         self.read_ahead = if scattered { SCATTERED } else { SEQUENTIAL };
+        self.read_ahead_max = self.read_ahead;
+    }
+
+    /// Lets a small read-ahead grow with each read, for a reader that may stop after its first batch.
+    pub(super) fn grow_read_ahead(&mut self) {
+        self.read_ahead_max = SEQUENTIAL;
     }
 
     /// Returns whether the buffer was refilled since the previous call.
@@ -127,6 +136,7 @@ impl BufferedFile {
         self.buffer.resize(len, 0);
         self.buffer_at = at;
         self.refilled = true;
+        self.read_ahead = self.read_ahead_max.min(self.read_ahead * 8);
         let read = self.file.read_at(&mut self.buffer, at)?;
         self.buffer.truncate(read);
         Ok(())

@@ -14,7 +14,8 @@ use crate::inspect::read_only::evidence::is_claimed_by_log;
 
 /// Checks for segments missing before the first one.
 pub(super) fn at_start(partition: &Partition, layout: &Layout) -> Option<ReadWarning> {
-    let first = layout.segments.first()?.base;
+    let first =
+        layout.segments.first().map(|first| first.base).filter(|&first| first > layout.stored_start)?;
     let orphan = layout.orphans.range(..first).next().copied();
     let lost = partition
         .losses

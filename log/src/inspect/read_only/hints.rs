@@ -2,6 +2,8 @@
 //!
 //! Indexes may be missing, stale or padded with zeros. An entry is checked against the log before a scan starts from it.
 
+use std::ops::Range;
+
 use kseg_format::{Offset, Timestamp};
 use kseg_index::TimeIndex;
 use kseg_io_backends::{Backend, IoError};
@@ -13,6 +15,8 @@ use super::scanner::Scanner;
 
 const OFFSET_ENTRY: usize = 8;
 const TIME_ENTRY: usize = 12;
+/// The size from which a search reads all of its remaining entries at once.
+const BLOCK: usize = 4096;
 
 /// An entry of an offset index.
 #[derive(Clone, Copy, Debug)]
@@ -54,12 +58,13 @@ pub(super) fn offset_entry(
     target: Offset,
 ) -> Option<IndexEntry> {
     let relative = target.relative_to(segment.base).map_or(i32::MAX, |relative| relative.get());
-    let file = open(backend, segment, "index")?;
+    let mut file = open(backend, segment, "index")?;
     let (mut low, mut high) = (0, file.size() / OFFSET_ENTRY as u64);
     let mut found = None;
+    // A search for the end of the segment tries the last entry first.
+    let mut middle = if relative == i32::MAX { high.saturating_sub(1) } else { high / 2 };
     while low < high {
-        let middle = low.midpoint(high);
-        let entry = read_slot::<OFFSET_ENTRY>(&file, middle)?;
+        let entry = probe_slot::<OFFSET_ENTRY>(&mut file, middle, low..high)?;
         let offset = i32::from_be_bytes(field(&entry, 0));
         let position = u32::from_be_bytes(field(&entry, 4));
         let padding = offset == 0 && position == 0;
@@ -70,6 +75,7 @@ pub(super) fn offset_entry(
         } else {
             high = middle;
         }
+        middle = low.midpoint(high);
     }
     found
 }
@@ -80,22 +86,22 @@ pub(super) fn time_entry(
     segment: &SegmentFile,
     target: Timestamp,
 ) -> Option<(Timestamp, Offset)> {
-    let file = open(backend, segment, "timeindex")?;
-    let read = |slot| {
-        let entry = read_slot::<TIME_ENTRY>(&file, slot)?;
+    let mut file = open(backend, segment, "timeindex")?;
+    let mut slots = 1..file.size() / TIME_ENTRY as u64;
+    let mut read = |slot, slots: &Range<u64>| {
+        let entry = probe_slot::<TIME_ENTRY>(&mut file, slot, slots.start - 1..slots.end)?;
         let timestamp = Timestamp::new(i64::from_be_bytes(field(&entry, 0)));
         let offset = segment.base.checked_add(u32::from_be_bytes(field(&entry, 8)).into())?;
         Some((timestamp, offset))
     };
 
-    let mut found = read(0).filter(|&(timestamp, _)| timestamp < target)?;
-    let mut slots = 1..file.size() / TIME_ENTRY as u64;
+    let mut found = read(0, &slots).filter(|&(timestamp, _)| timestamp < target)?;
     // A search passes most segments, so it tries the last entry first.
     let mut probe = slots.end.saturating_sub(1);
     while !slots.is_empty() {
-        let (timestamp, offset) = read(probe)?;
+        let (timestamp, offset) = read(probe, &slots)?;
         let follows = |earlier: (Timestamp, Offset)| timestamp > earlier.0 && offset > earlier.1;
-        if timestamp < target && follows(found) && follows(read(probe - 1)?) {
+        if timestamp < target && follows(found) && follows(read(probe - 1, &slots)?) {
             found = (timestamp, offset);
             slots.start = probe + 1;
         } else {
@@ -126,6 +132,18 @@ pub(super) fn stamped_largest(backend: &dyn Backend, segment: &SegmentFile) -> O
 
 fn open(backend: &dyn Backend, segment: &SegmentFile, extension: &str) -> Option<BufferedFile> {
     BufferedFile::open(backend, &segment.path.with_extension(extension)).ok()
+}
+
+/// Reads one of the `remaining` entries of a search. Once they fit in a block, one read serves the rest of the search.
+fn probe_slot<const N: usize>(file: &mut BufferedFile, slot: u64, remaining: Range<u64>) -> Option<[u8; N]> {
+    let count = remaining.end - remaining.start;
+    if count > (BLOCK / N) as u64 {
+        return read_slot(file, slot);
+    }
+
+    file.set_scattered(true);
+    let block = file.bytes(remaining.start * N as u64, count as usize * N).ok()?;
+    block.as_chunks().0.get((slot - remaining.start) as usize).copied()
 }
 
 /// Reads one entry of `N` bytes.

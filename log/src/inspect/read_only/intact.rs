@@ -36,7 +36,7 @@ const SHARED_FILES: [&str; 7] = [
 #[derive(Clone)]
 pub(super) struct Evidence {
     pub(super) segments: Arc<SegmentSet>,
-    topic_id: Option<Uuid>,
+    pub(super) topic_id: Option<Uuid>,
     has_writer: bool,
     /// The file that seals the manifest of an open store.
     seal: Stamp,

@@ -42,7 +42,7 @@ pub struct SegmentFile {
 }
 
 /// A snapshot of a partition directory.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Layout {
     pub(super) set: Arc<SegmentSet>,
     pub(super) stored_start: Offset,
@@ -130,7 +130,7 @@ impl Layout {
         }
         memo.clear();
 
-        let listing = self.listing.reload(partition, final_claim.as_deref())?;
+        let listing = self.listing.reload(partition, final_claim.as_deref(), folder)?;
         let set = Layout::from_listing(partition, listing)?.set;
 
         if let Some(key) = key
@@ -316,9 +316,17 @@ impl FromIterator<(String, u64)> for Listing {
 
 impl Listing {
     /// Lists the directory until two listings agree, because one listing can miss a file that is being renamed.
-    fn reload(&self, partition: &Partition, final_claim: Option<&PartitionClaim>) -> Result<Listing> {
+    ///
+    /// One listing is enough if the `folder` still has the settled stamp that it had before.
+    fn reload(
+        &self,
+        partition: &Partition,
+        final_claim: Option<&PartitionClaim>,
+        folder: Option<Stamp>,
+    ) -> Result<Listing> {
         let mut previous = Listing::read(partition, final_claim)?;
-        if previous.agrees_with(self) {
+        let is_unchanged = |before| Stamp::settled(&*partition.backend, &partition.dir) == Some(before);
+        if previous.agrees_with(self) || folder.is_some_and(is_unchanged) {
             return Ok(previous);
         }
         let newest = previous.files.keys().next_back().map(|file| file.offset);

@@ -28,7 +28,8 @@ const DAMAGE_RETRIES: u32 = 3;
 
 /// Works like [`Log::open_read_only`](crate::Log::open_read_only), and reuses the work of earlier readers. A `cache` serves one `dir` and `backend`.
 ///
-/// Any pending file fails it with [`ReadError::ReplayNeeded`].
+/// Any pending file fails it with [`ReadError::ReplayNeeded`]. The reader's first seek uses the snapshot of this call, so it
+/// must follow at once.
 pub fn open_cached(dir: &Path, backend: Arc<dyn Backend>, cache: &Arc<ReadCache>) -> Result<LogReader> {
     let mut partition = Partition::with_journal(dir, backend, Arc::clone(cache));
     let known = cache.intact.lock().clone();
@@ -39,7 +40,8 @@ pub fn open_cached(dir: &Path, backend: Arc<dyn Backend>, cache: &Arc<ReadCache>
         partition.journal_mark = intact.mark;
         partition.trusted = Some(evidence.segments);
         *cache.intact.lock() = Some(intact);
-        return LogReader::open(partition);
+        let reader = LogReader::open_topic(partition, evidence.topic_id)?;
+        return Ok(LogReader { is_fresh: true, ..reader });
     }
     *cache.intact.lock() = None;
 
@@ -89,8 +91,13 @@ impl LogReader {
         LogReader::open(partition.checked()?)
     }
 
-    pub(crate) fn open(mut partition: Partition) -> Result<LogReader> {
+    pub(crate) fn open(partition: Partition) -> Result<LogReader> {
         let topic_id = partition.topic_id();
+        LogReader::open_topic(partition, topic_id)
+    }
+
+    /// Opens a partition whose `topic_id` has just been read.
+    fn open_topic(mut partition: Partition, topic_id: Option<Uuid>) -> Result<LogReader> {
         let recovery_point = partition.checkpoint(RECOVERY_POINTS).ok().flatten().max(partition.durable_end);
         let closed_end = recovery_point.or_else(|| partition.rolling_end());
         let own = closed_end.is_none().then(|| partition.own_checkpoint()).flatten();
@@ -117,6 +124,8 @@ impl LogReader {
             layout,
             topic_id,
             stale: false,
+            is_fresh: false,
+            has_read: false,
             cursor: None,
             journalled: None,
             last_in_segment: None,
@@ -148,6 +157,10 @@ pub struct LogReader {
     topic_id: Option<Uuid>,
     /// Whether `layout` and `cursor` must be refreshed before the next read.
     stale: bool,
+    /// Whether `layout` and `topic_id` are recent enough for the next seek.
+    is_fresh: bool,
+    /// Whether a segment has supplied a batch since the latest seek. Until then, reads are small.
+    has_read: bool,
     cursor: Option<Cursor>,
     /// Set while the reader is in the journal.
     journalled: Option<Loaded>,
@@ -192,13 +205,18 @@ impl LogReader {
         retry(|| search::log_end(&self.partition, &self.layout.reload(&self.partition)?))
     }
 
-    /// Returns the log end offset, unless damage hides it. Not part of the stable API.
+    /// Returns the log start offset at the latest open or seek. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn known_start(&self) -> Offset {
+        self.layout.start()
+    }
+
+    /// Returns an end offset that the log had at or after the latest open or seek, unless damage hides it. Not part of the
+    /// stable API.
     #[doc(hidden)]
     pub fn known_end(&self) -> Option<Offset> {
-        let found = retry(|| {
-            let layout = self.layout.reload(&self.partition)?;
-            Ok((search::log_end(&self.partition, &layout)?, layout.hidden))
-        });
+        let end_of = |layout: &Layout| Ok((search::log_end(&self.partition, layout)?, layout.hidden));
+        let found = end_of(&self.layout).or_else(|_| retry(|| end_of(&self.layout.reload(&self.partition)?)));
 
         let (end, hidden) = found.ok()?;
         (hidden.frame.is_none() || end >= hidden.end).then_some(end)
@@ -308,9 +326,14 @@ impl LogReader {
         self.sync_before(self.next, durable)
     }
 
+    /// Returns the offset below which the checkpoint shows the log to be durable, or 0.
+    pub(crate) fn recovery_point(&self) -> Offset {
+        self.partition.checkpoint(RECOVERY_POINTS).ok().flatten().unwrap_or_default()
+    }
+
     /// Works like [`sync`](Self::sync), up to the `end` of the last batch that was read.
     fn sync_before(&self, end: Offset, durable: Option<Offset>) -> Result<Offset> {
-        let from = durable.or_else(|| self.partition.checkpoint(RECOVERY_POINTS).ok()?).unwrap_or_default();
+        let from = durable.unwrap_or_else(|| self.recovery_point());
         if end <= from {
             return Ok(from);
         }
@@ -393,6 +416,7 @@ impl LogReader {
         let from = std::mem::replace(&mut self.next, header.next_offset());
         self.gap_start = None;
         self.last_in_segment = Some(header.last_offset());
+        self.has_read = true;
         self.history.push(header, cursor);
         let position = cursor.scanner.position();
         cursor.advance(&header);
@@ -466,12 +490,17 @@ impl LogReader {
         mut find: impl FnMut(&Partition, &Layout) -> Result<(Offset, Option<ReadWarning>)>,
     ) -> Result<()> {
         retry(|| {
-            let topic_id = self.partition.topic_id();
-            let layout = self.partition.next_layout(&self.layout)?;
+            let (topic_id, layout) = if std::mem::take(&mut self.is_fresh) {
+                (self.topic_id, self.layout.clone())
+            } else {
+                (self.partition.topic_id(), self.partition.next_layout(&self.layout)?)
+            };
+
             let (offset, warning) = find(&self.partition, &layout)?;
             self.history = History::before(&self.partition, &layout, offset)?;
             self.warnings = layout.start_warning.clone().into_iter().chain(warning).collect();
             self.topic_id = topic_id;
+            self.has_read = false;
             self.layout = layout;
             self.next = offset;
             self.last_in_segment = None;
@@ -484,6 +513,7 @@ impl LogReader {
 
     /// Moves the cursor to the next batch and verifies it. Returns `None` at the end of the log or if a warning is pending.
     fn find_batch(&mut self) -> Result<Option<BatchHeader>> {
+        self.is_fresh = false;
         let mut refreshed = false;
         while self.warnings.is_empty() {
             if self.stale {
@@ -542,7 +572,10 @@ impl LogReader {
                     return Ok(None);
                 };
                 let mut cursor = self.history.open(&self.partition, segment, self.next)?;
-                cursor.scanner.headers_only(false);
+                match self.has_read {
+                    true => cursor.scanner.headers_only(false),
+                    false => cursor.scanner.file.grow_read_ahead(),
+                }
                 cursor.pass_deleted_damage(self.layout.start())?;
                 closed.insert(cursor)
             }

@@ -136,6 +136,8 @@ impl FileSource {
             self.reader.seek(buffer.position())?;
             self.rewind = false;
         }
+
+        let durable = self.durable.unwrap_or_else(|| self.reader.recovery_point());
         let mut event = loop {
             self.check_loss(buffer.position()).map_err(ReadError::Log)?;
             match self.reader.next_event()? {
@@ -157,7 +159,10 @@ impl FileSource {
                 );
                 return Err(ReadError::Log(Error::InvalidArgument { what }));
             }
-            event = if buffer.push(&batch, path, position) { self.reader.next_in_segment()? } else { None };
+            let has_room = buffer.push(&batch, path, position);
+            // Batches that need a sync fill the buffer, so that they share it.
+            let is_enough = buffer.has_enough() && batch.next_offset() <= durable;
+            event = if has_room && !is_enough { self.reader.next_in_segment()? } else { None };
         }
         self.durable = Some(self.reader.sync(self.durable)?);
         self.rewind = false;

@@ -17,6 +17,8 @@ use crate::file_limits::DECOMPRESSED_MAX;
 
 /// The largest read, unless one batch is larger.
 const READ_MAX: usize = 256 * 1024;
+/// The size of a read as a multiple of the bytes before it.
+const GROWTH: usize = 8;
 const CACHE_LINE: usize = 64;
 
 /// Consecutive batches of one segment, and a position among their records.
@@ -268,7 +270,7 @@ impl RecordBuffer {
     /// Returns the number of bytes to read next. It starts at one batch, which suits point reads, and grows.
     /// It is a multiple of the last batch size, because a partial batch has to be read again.
     pub(super) fn read_size(&self) -> usize {
-        let size = self.consumed.saturating_mul(8).min(READ_MAX);
+        let size = self.consumed.saturating_mul(GROWTH).min(READ_MAX);
         if (1..READ_MAX / 4).contains(&self.batch_size) { size - size % self.batch_size } else { 1 }
     }
 
@@ -393,6 +395,11 @@ impl RecordBuffer {
         self.bytes.extend_from_slice(batch.as_bytes());
         (self.len, self.offsets.end) = (self.bytes.len(), batch.next_offset());
         self.len < READ_MAX
+    }
+
+    /// Returns whether the added batches reach the [`read_size`](Self::read_size) of a reader that may stop early.
+    pub(crate) fn has_enough(&self) -> bool {
+        self.len >= self.consumed.saturating_mul(GROWTH)
     }
 }
 
