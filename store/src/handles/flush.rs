@@ -10,7 +10,7 @@ impl Store {
     /// Blocks until all records appended so far, to any partition, are durable and visible.
     ///
     /// Small appends to durable topics share one sync. Other partitions are synced concurrently, and one whose records are
-    /// durable already takes no sync.
+    /// durable already takes no sync. A partition that has not been written since an earlier flush is not visited.
     ///
     /// # Errors
     /// Those of [`Partition::flush`](crate::Partition::flush), as [`Error::Multiple`] if several partitions fail. The other
@@ -55,8 +55,8 @@ impl Store {
         let flushed = flush(catalog, Goal::InSegment);
         let moved = catalog.dir.checkpoint_journal().map_err(Error::from);
 
-        for topic in catalog.topics() {
-            topic.queues().for_each(|queue| queue.log().write_indexes());
+        for queue in open_queues(catalog) {
+            queue.log().write_indexes();
         }
         flushed.and(moved)
     }
@@ -70,17 +70,26 @@ fn flush(catalog: &Catalog, goal: Goal) -> Result<()> {
     end(catalog, results)
 }
 
-/// Starts a flush of each open partition. One that is closed belongs to a deleted topic or to a closed store.
+/// Starts a flush of each partition that may need one. One that is closed belongs to a deleted topic or to a closed store.
 fn begin(catalog: &Catalog, goal: Goal) -> Vec<(Arc<Queue>, Ack)> {
-    let mut flushes = Vec::new();
-    for topic in catalog.topics() {
-        for queue in topic.queues() {
-            if let Ok(ack) = queue.begin_flush(goal) {
-                flushes.push((Arc::clone(queue), ack));
-            }
+    let queues = match &catalog.committer {
+        // In a store that is offline, every partition has an error to report.
+        Some(committer) if goal == Goal::Durable && catalog.dir.offline().is_none() => {
+            committer.unflushed.due()
         }
+        _ => open_queues(catalog),
+    };
+
+    let begin = |queue: Arc<Queue>| queue.begin_flush(goal).ok().map(|ack| (queue, ack));
+    queues.into_iter().filter_map(begin).collect()
+}
+
+fn open_queues(catalog: &Catalog) -> Vec<Arc<Queue>> {
+    let mut queues = Vec::new();
+    for topic in catalog.topics() {
+        queues.extend(topic.queues().cloned());
     }
-    flushes
+    queues
 }
 
 /// Returns the queues whose flushes do not share the journal's sync.

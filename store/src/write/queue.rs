@@ -31,6 +31,7 @@ mod start;
 #[cfg(test)]
 #[cfg(not(loom))]
 mod tests;
+mod unflushed;
 mod waiters;
 
 use std::mem;
@@ -146,6 +147,8 @@ struct State {
     has_job: bool,
     /// Whether the committer has this queue in its list.
     is_listed: bool,
+    /// The key of this queue among those that a flush of the store visits.
+    unflushed_key: Option<u64>,
     /// The size from which the next commit goes to its segment. The committer sets it when it lists this queue.
     shared_bytes_max: usize,
     timer_armed: bool,
@@ -267,7 +270,7 @@ impl Queue {
         offload: Option<Arc<Offload>>,
         cleanup: Cleanup,
     ) -> Arc<Queue> {
-        Arc::new_cyclic(|queue| {
+        let queue = Arc::new_cyclic(|queue| {
             let state = State {
                 next: QueuedCommit::new(1, log.appended_end().get().unsigned_abs()),
                 batches: Batches::default(),
@@ -280,6 +283,7 @@ impl Queue {
                 room_waiters: RoomWaiters::default(),
                 has_job: false,
                 is_listed: false,
+                unflushed_key: None,
                 shared_bytes_max: SHARED_BYTES_MAX,
                 timer_armed: false,
                 paused: None,
@@ -302,7 +306,15 @@ impl Queue {
                 cleanup,
                 recent: Mutex::default(),
             }
-        })
+        });
+
+        // Recovery can leave records that are not durable yet.
+        let mut state = queue.state.lock();
+        if !queue.has_reached(&state, Goal::Durable) {
+            queue.list_unflushed(&mut state);
+        }
+        drop(state);
+        queue
     }
 
     pub(crate) fn log(&self) -> &StoreLog {

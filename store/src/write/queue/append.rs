@@ -254,6 +254,9 @@ impl Queue {
     pub(super) fn join(self: &Arc<Self>, state: &mut State, records: u64, bytes: usize) -> Ack {
         if state.demand == Demand::Empty {
             state.demand = Demand::Lingering;
+            if state.unflushed_key.is_none() && self.committer.is_some() {
+                self.list_unflushed(state);
+            }
         }
         if !state.timer_armed {
             self.arm_timer(state);

@@ -14,6 +14,7 @@ use kseg_log::runtime::Scheduler;
 
 use super::atomic::GROUP_BYTES_MAX;
 use super::group::{Group, Route};
+use super::unflushed::Unflushed;
 use super::waiters::{Signal, signal};
 use super::{Demand, LINGER_MS, Queue};
 use crate::sync::{Instant, Mutex, MutexGuard, yield_now};
@@ -36,6 +37,7 @@ pub(crate) struct Committer {
     state: Mutex<State>,
     /// The queues whose next commit is atomic. Held while a transaction is queued, and while those commits are taken.
     pub(super) atomic_queues: Mutex<Vec<Arc<Queue>>>,
+    pub(crate) unflushed: Unflushed,
 }
 
 #[derive(Debug, Default)]
@@ -80,7 +82,13 @@ impl Phase {
 
 impl Committer {
     pub(crate) fn new(dir: Arc<StoreDir>, timer: Arc<dyn Scheduler>) -> Arc<Self> {
-        Arc::new(Committer { dir, timer, state: Mutex::default(), atomic_queues: Mutex::default() })
+        Arc::new(Committer {
+            dir,
+            timer,
+            state: Mutex::default(),
+            atomic_queues: Mutex::default(),
+            unflushed: Unflushed::default(),
+        })
     }
 
     /// Lets a single first commit go to its segment. A program that then closes the store never creates the journal.

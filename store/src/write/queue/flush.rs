@@ -36,7 +36,7 @@ impl Queue {
     }
 
     /// Returns whether all records have reached `goal` and are visible, and the log has no error to report.
-    fn has_reached(&self, state: &State, goal: Goal) -> bool {
+    pub(super) fn has_reached(&self, state: &State, goal: Goal) -> bool {
         if state.demand != Demand::Empty || state.running.is_some() {
             return false;
         }
@@ -133,6 +133,7 @@ impl Queue {
         }
         state.goal = Goal::InSegment;
         let ack = self.join(&mut state, 0, 0);
+        self.unlist_unflushed(&mut state);
         let running = state.running.as_ref().map(|running| running.commit.number);
         drop(state);
 

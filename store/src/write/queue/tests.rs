@@ -479,3 +479,29 @@ fn appends_pause_until_the_disk_has_space_or_the_queue_is_closed() {
         assert!(!is_paused());
     }
 }
+
+#[test]
+fn a_flush_of_the_store_visits_a_queue_only_until_its_records_are_durable() {
+    let fixture = Fixture::new();
+    let unflushed = &fixture.committer.unflushed;
+    let queue = &fixture.queues[1];
+    assert_eq!(unflushed.len(), 0);
+
+    for is_durable in [true, false] {
+        queue.set_durable(is_durable);
+        let ack = append(queue, 10);
+        // A flush that is cancelled leaves the queue to the next one.
+        for _ in 0..2 {
+            assert!(matches!(&unflushed.due()[..], [due] if Arc::ptr_eq(due, queue)));
+        }
+
+        ack.wait().unwrap();
+        assert_eq!(unflushed.due().len(), usize::from(!is_durable));
+        queue.begin_flush(Goal::Durable).unwrap().wait().unwrap();
+        assert_eq!((unflushed.due().len(), unflushed.len()), (0, 0));
+    }
+
+    drop(append(queue, 10));
+    assert!(Queue::close_all([queue]).is_empty());
+    assert_eq!(unflushed.len(), 0);
+}
