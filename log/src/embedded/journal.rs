@@ -312,19 +312,31 @@ fn for_each_log(logs: Vec<Arc<Inner>>, work: impl Fn(&Arc<Inner>) + Sync) {
     for_each_log_on(|| 1, logs, work);
 }
 
-/// Works like [`for_each_log`], but `threads` returns how many of the next open logs run concurrently.
-fn for_each_log_on(threads: impl Fn() -> usize, logs: Vec<Arc<Inner>>, work: impl Fn(&Arc<Inner>) + Sync) {
+/// Works like [`for_each_log`], but `threads` returns how many open logs should run concurrently now.
+///
+/// The threads last until more of them are wanted, so their number never falls.
+fn for_each_log_on(
+    threads: impl Fn() -> usize + Sync,
+    logs: Vec<Arc<Inner>>,
+    work: impl Fn(&Arc<Inner>) + Sync,
+) {
     let (open, closed): (Vec<_>, Vec<_>) =
         logs.into_iter().partition(|log| log.segments.read().active().is_some_and(|active| active.is_open()));
 
-    let mut rest = &open[..];
-    while !rest.is_empty() {
-        let (next, later) = rest.split_at(threads().clamp(1, rest.len()));
-        match next {
-            [log] => work(log),
-            logs => for_each(logs.len(), logs, &work),
-        }
-        rest = later;
+    let rest = Mutex::new(open.iter());
+    let remaining = || rest.lock().len();
+    let next = || rest.lock().next();
+    while remaining() > 0 {
+        let count = threads().max(1);
+        let work_until_outnumbered = |(): &()| {
+            while let Some(log) = next() {
+                work(log);
+                if threads() > count {
+                    break;
+                }
+            }
+        };
+        for_each(count, &vec![(); count.min(remaining())], work_until_outnumbered);
     }
 
     for_each(CLOSED_THREADS.min(closed.len() / CLOSED_PER_THREAD), &closed, work);

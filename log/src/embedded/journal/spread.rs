@@ -7,7 +7,7 @@
 //! | The first half | The checkpoint flushes its logs at the rate at which commits use it. It does not wait if they pause, or if another call needs a checkpoint. |
 //! | The second half | The checkpoint is late. Commits slow down, so that the rest of the room lasts until it ends. |
 //!
-//! A checkpoint flushes several logs at a time if it has hundreds of them, or if it falls behind this plan.
+//! A checkpoint flushes several logs at a time if it has hundreds of them, or once it has fallen behind this plan.
 
 use std::time::Duration;
 
@@ -117,7 +117,7 @@ impl SharedJournal {
         self.schedule.lock().spread = None;
     }
 
-    /// Returns how many of its `logs` a checkpoint should start next.
+    /// Returns how many of its `logs` a checkpoint should flush together now.
     pub(super) fn checkpoint_threads(&self, spread_over: Option<&Journal>, logs: usize) -> usize {
         let is_behind = |room| self.schedule.lock().spread.is_some_and(|spread| spread.is_behind(room));
         threads_for(logs, spread_over.map(Journal::room).is_some_and(is_behind))

@@ -288,3 +288,25 @@ fn a_checkpoint_returns_the_device_error_that_has_stopped_it() {
 
     assert!(matches!(error, Error::Segment { .. }) && fixture.dir.offline().is_some(), "{error:?}");
 }
+
+#[test]
+fn a_checkpoint_starts_threads_only_when_it_needs_more() {
+    let fixture = Fixture::new(40, &[]);
+    let logs = Vec::from_iter(fixture.logs.iter().map(|log| log.inner.clone()));
+    (0..logs.len()).for_each(|index| fixture.commit(index, 10));
+    fixture.journal().checkpoint().unwrap();
+
+    let visits = crate::sync::Mutex::new(Vec::new());
+    let threads = || if visits.lock().len() < 20 { 2 } else { 3 };
+    super::for_each_log_on(threads, logs, |log| {
+        visits.lock().push((log.partition.partition, thread::current().id()));
+    });
+
+    let visits = visits.lock();
+    let mut partitions = Vec::from_iter(visits.iter().map(|visit| visit.0));
+    partitions.sort_unstable();
+    assert_eq!(partitions, Vec::from_iter(0..40));
+    // The caller's thread, one more at first, and then two.
+    let used = std::collections::HashSet::<_>::from_iter(visits.iter().map(|visit| visit.1));
+    assert!(used.len() <= 4, "{} threads", used.len());
+}
