@@ -12,9 +12,9 @@ use std::time::Duration;
 use kseg_format::checkpoint::checkpoint_files::{
     CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
 };
-use kseg_format::checkpoint::{EpochEntry, print_epochs, print_offsets};
+use kseg_format::checkpoint::print_offsets;
 use kseg_format::metadata_files::PartitionMetadata;
-use kseg_format::{BatchHeader, LeaderEpoch, Offset, TopicPartition, Uuid};
+use kseg_format::{BatchHeader, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, RawFile};
 use kseg_log::internal::inspect::{DirSnapshot, Offloaded, memory_file};
 use kseg_log::internal::store::read_config_file;
@@ -27,7 +27,7 @@ use super::evidence::{accepted_losses, check_compacted};
 use super::manifest::{self, BackupManifest, PartitionCopy};
 use super::positions::snapshot_at;
 use super::scan::check_id;
-use super::segment::{Extension, SegmentCopy, corrupt};
+use super::segment::{Extension, corrupt, epochs_file};
 use super::target::Target;
 use super::{BackupReport, FILE_LIMIT, Failure, commit, read_file};
 use crate::space::remote::DELETED_TOPIC_PREFIX;
@@ -262,9 +262,13 @@ impl<'a> Copier<'a> {
     fn run_jobs(&mut self, source: &dyn Source, cut: &Cut) -> Result<()> {
         let jobs = std::mem::take(&mut self.jobs);
         let total = self.copied_bytes + jobs.iter().map(|job| job.size).sum::<u64>();
+        let stored =
+            Vec::from_iter(jobs.iter().filter_map(|job| Some((&job.partition, job.path.as_deref()?))));
+        let mut synced = source.sync_all(&stored).into_iter();
+
         for Job { partition, base, file, path, end, .. } in jobs {
             let is_journalled = path.is_none();
-            match path.map(|path| source.sync(&partition, &path)) {
+            match path.map(|_| synced.next().expect("each stored segment has a result")) {
                 Some(Err(Failure::Fatal(error))) => return Err(error),
                 // The topic is deleted. Without its segments, the partition counts as changed.
                 Some(Err(Failure::Changed(_))) => {
@@ -392,7 +396,7 @@ impl<'a> Copier<'a> {
             unsynced.extend(
                 copy.segments
                     .iter()
-                    .flat_map(|(&base, segment)| segment.staged_paths(&folder, base))
+                    .flat_map(|(&base, segment)| segment.unsynced_paths(&folder, base))
                     .map(|path| (path, None)),
             );
             folders.push(folder);
@@ -449,16 +453,7 @@ fn extra_base(span: &Span) -> i64 {
 
 /// Returns the names and contents of a partition's files other than segments and their offset and time indexes.
 fn side_files(source: &dyn Source, folder: &str, copy: &PartitionCopy) -> Result<Vec<(String, Vec<u8>)>> {
-    let mut epochs: Vec<EpochEntry> = Vec::new();
-    for &(epoch, offset) in copy.segments.values().flat_map(|segment: &SegmentCopy| &segment.epochs) {
-        let entry =
-            EpochEntry { epoch: LeaderEpoch::new(epoch), start_offset: Offset::new(offset.max(copy.start)) };
-        if epochs.last().is_none_or(|last| last.epoch < entry.epoch) {
-            epochs.pop_if(|last| last.start_offset >= entry.start_offset);
-            epochs.push(entry);
-        }
-    }
-    let mut files = vec![(LEADER_EPOCHS.to_owned(), print_epochs(&epochs))];
+    let mut files = vec![(LEADER_EPOCHS.to_owned(), epochs_file(copy.segments.values(), copy.start))];
     if copy.id != Uuid::ZERO {
         files.push((PartitionMetadata::FILE_NAME.to_owned(), PartitionMetadata::new(copy.id).to_bytes()));
     }

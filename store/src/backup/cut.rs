@@ -133,6 +133,11 @@ pub trait Source {
     /// Makes the records of the cut in `segment` durable, so that the store cannot reuse their offsets after a crash.
     fn sync(&self, partition: &TopicPartition, segment: &Path) -> Result<(), Failure>;
 
+    /// Returns the result of [`sync`](Self::sync) for each of `segments`. The syncs may run concurrently.
+    fn sync_all(&self, segments: &[(&TopicPartition, &Path)]) -> Vec<Result<(), Failure>> {
+        segments.iter().map(|(partition, segment)| self.sync(partition, segment)).collect()
+    }
+
     /// Returns the first of `partitions` whose listed segments compaction can replace.
     fn find_compacted<'p>(&self, partitions: &[&'p TopicPartition]) -> Result<Option<&'p TopicPartition>>;
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, RECOVERY_POINTS};
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_io_backends::{IoError, OpenHow, RawFile};
+use kseg_io_backends::{IoError, Kind, OpenHow, RawFile, wait_all};
 use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::directory::{DirKind, check_topic_name, parse_dir_name};
 use kseg_log::internal::files::OffsetCheckpoint;
@@ -562,12 +562,13 @@ impl Source for Directory {
     }
 
     fn sync(&self, _: &TopicPartition, segment: &Path) -> Result<(), Failure> {
-        use std::io::ErrorKind::{InvalidInput, NotFound, ReadOnlyFilesystem};
-        match self.backend.names().sync_file(segment) {
-            // The segment has been deleted, or is on a medium without writers.
-            Err(error) if matches!(error.kind(), NotFound | InvalidInput | ReadOnlyFilesystem) => Ok(()),
-            synced => Ok(synced.map_err(Error::storage)?),
-        }
+        check_sync(self.backend.names().sync_file(segment))
+    }
+
+    fn sync_all(&self, segments: &[(&TopicPartition, &Path)]) -> Vec<Result<(), Failure>> {
+        let tickets =
+            segments.iter().map(|(_, segment)| self.backend.names().start_sync(segment, Kind::File));
+        wait_all(tickets).into_iter().map(|done| check_sync(done.result.map(drop))).collect()
     }
 
     fn find_compacted<'p>(&self, partitions: &[&'p TopicPartition]) -> Result<Option<&'p TopicPartition>> {
@@ -576,5 +577,14 @@ impl Source for Directory {
             .iter()
             .copied()
             .find(|partition| resolver.partition(partition).effective().cleanup_policy.compact))
+    }
+}
+
+/// Accepts the failed sync of a segment that has been deleted, or is on a medium without writers.
+fn check_sync(synced: Result<(), IoError>) -> Result<(), Failure> {
+    use std::io::ErrorKind::{InvalidInput, NotFound, ReadOnlyFilesystem};
+    match synced {
+        Err(error) if matches!(error.kind(), NotFound | InvalidInput | ReadOnlyFilesystem) => Ok(()),
+        synced => Ok(synced.map_err(Error::storage)?),
     }
 }

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
-use kseg_format::{BatchHeader, Offset};
+use kseg_format::checkpoint::{EpochEntry, print_epochs};
+use kseg_format::{BatchHeader, LeaderEpoch, Offset};
 use kseg_io_backends::{Advice, IoError, Op, OpenHow, RawFile, write_all};
 use kseg_log::LogConfig;
 use kseg_log::internal::inspect::{BatchRuns, Run};
@@ -89,6 +90,15 @@ impl SegmentCopy {
         files.map(|((name, _), at)| staged_path(folder, &name, at)).collect()
     }
 
+    /// Returns the staged files that need a sync. An empty index is only a name, which the sync of `folder` makes durable.
+    pub(super) fn unsynced_paths(&self, folder: &Path, base: i64) -> Vec<PathBuf> {
+        let Some(staged) = self.staged else { return Vec::new() };
+        let files = self.files(base);
+
+        let unsynced = (0..KINDS.len()).filter(|&n| KINDS[n] == FileKind::Log || files[n].1 > staged[n]);
+        unsynced.map(|n| staged_path(folder, &files[n].0, staged[n])).collect()
+    }
+
     /// Returns whether `source` starts with the first copied batch.
     pub(super) fn starts_like(&self, source: &dyn RawFile) -> Result<bool, IoError> {
         Ok(self.size > 0 && header_at(source, 0)?.is_some_and(|header| header.crc() == self.bounds[0].1))
@@ -122,6 +132,31 @@ impl SegmentCopy {
         let staged = *self.staged.get_or_insert(before);
         let paths = self.staged_paths(folder, extension.base);
         let log = backend.open(&paths[0], OpenHow::Create).map_err(Error::storage)?;
+        let indexes = self.scan(extension, |position, batches, _| {
+            let size = batches.len() as u64;
+            write(&*log, position - staged[0], batches)?;
+            progress(size);
+            Ok(())
+        })?;
+        if self.size - before[0] >= SYNC_BYTES {
+            // The later sync through another handle could miss an error of this writeback.
+            log.submit(Op::Flush { metadata: false }).wait().result.map_err(Error::storage)?;
+        }
+
+        for (n, entries) in (1..).zip(indexes) {
+            let file = backend.open(&paths[n], OpenHow::Create).map_err(Error::storage)?;
+            write(&*file, before[n] - staged[n], entries.into())?;
+        }
+        Ok(())
+    }
+
+    /// Checks and records the batches of the source that follow the known ones. Calls `each` with the position, the bytes and the
+    /// headers of each run. Returns the new entries of the offset index and of the time index.
+    pub(super) fn scan(
+        &mut self,
+        extension: &Extension<'_>,
+        mut each: impl FnMut(u64, Bytes, &[BatchHeader]) -> Result<()>,
+    ) -> Result<[Vec<u8>; 2]> {
         let mut indexes = [Vec::new(), Vec::new()];
         let (base, mut headers) = (Offset::new(extension.base), Vec::new());
         let wanted = Offset::new(self.next).max(base)..extension.end;
@@ -129,6 +164,7 @@ impl SegmentCopy {
             BatchRuns::new(extension.source.clone(), base, self.size, wanted).map_err(Error::storage)?;
         // The caller applies the gap rule.
         runs.accept_holes_below(extension.end);
+
         while let Some(run) = runs.next(&mut headers).map_err(Error::storage)? {
             let batches = match run {
                 Run::Batches(batches) if runs.position() == self.size + batches.len() as u64 => batches,
@@ -139,21 +175,13 @@ impl SegmentCopy {
                 }
                 Run::Damage(_, message) => return Err(corrupt(message)),
             };
-            let from = self.size;
+            let position = self.size;
             headers.iter().for_each(|header| self.add(header, extension, &mut indexes));
-            write(&*log, from - staged[0], batches)?;
-            progress(self.size - from);
+            each(position, batches, &headers)?;
         }
-        if self.size - before[0] >= SYNC_BYTES {
-            // The later sync through another handle could miss an error of this writeback.
-            log.submit(Op::Flush { metadata: false }).wait().result.map_err(Error::storage)?;
-        }
+
         put_time_entry(&mut indexes[1], self.final_time_entry());
-        for (n, entries) in (1..).zip(indexes) {
-            let file = backend.open(&paths[n], OpenHow::Create).map_err(Error::storage)?;
-            write(&*file, before[n] - staged[n], entries.into())?;
-        }
-        Ok(())
+        Ok(indexes)
     }
 
     /// Records a batch, and adds its index entries.
@@ -201,6 +229,20 @@ fn write(file: &dyn RawFile, at: u64, bytes: Bytes) -> Result<()> {
     let range = at..at + bytes.len() as u64;
     write_all(file, at, bytes.into()).map_err(Error::storage)?;
     file.submit(Op::Advise { range, how: Advice::WriteBack }).wait().result.map(drop).map_err(Error::storage)
+}
+
+/// Returns the contents of the leader epoch checkpoint for consecutive `segments`, whose records begin at `start`.
+pub(super) fn epochs_file<'s>(segments: impl IntoIterator<Item = &'s SegmentCopy>, start: i64) -> Vec<u8> {
+    let mut epochs: Vec<EpochEntry> = Vec::new();
+    for &(epoch, offset) in segments.into_iter().flat_map(|segment| &segment.epochs) {
+        let entry =
+            EpochEntry { epoch: LeaderEpoch::new(epoch), start_offset: Offset::new(offset.max(start)) };
+        if epochs.last().is_none_or(|last| last.epoch < entry.epoch) {
+            epochs.pop_if(|last| last.start_offset >= entry.start_offset);
+            epochs.push(entry);
+        }
+    }
+    print_epochs(&epochs)
 }
 
 fn put_time_entry(index: &mut Vec<u8>, entry: Option<(i64, i32)>) {

@@ -4,6 +4,7 @@ mod access;
 mod busy;
 mod checked;
 mod concurrent;
+mod costs;
 mod descriptors;
 mod held;
 mod interrupted;
