@@ -1,13 +1,21 @@
 //! Rebuilding a data directory from an archive.
 //!
 //! Until all records are durable, a notice takes the place of `kseg-topics.json` and a broker's `meta.properties` is
-//! missing, so nothing opens the directory. Recovery then builds the indexes, leader epochs and producer state from the
-//! batches, because an uploaded index may be from another moment than its segment.
+//! missing, so nothing opens the directory. The files are therefore written without syncs, and then synced together. Only after
+//! that are the partitions moved into place, and only after the sync of that move is the notice replaced. After a kill or a power
+//! loss, the next restore checks each file that it keeps against its checksum, syncs it again, and removes all others.
+//!
+//! The indexes and leader epochs are built from the batches, because an uploaded index may be from another moment than its
+//! segment. A store is then marked as cleanly shut down. Recovery runs instead for a broker, and if any partition has producer
+//! state or lost records.
 
 mod download;
+mod folders;
 mod later;
 mod plan;
 mod target;
+#[cfg(test)]
+mod tests;
 mod until;
 
 use std::collections::BTreeMap;
@@ -15,6 +23,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use kseg_io_backends::StdBackend;
 use kseg_log::LogDir;
 use kseg_log::directory::DirContents;
 use kseg_store::internal::Import;
@@ -166,7 +175,7 @@ impl Restore {
         let dir = dir.as_ref();
         let dir = std::path::absolute(dir)
             .map_err(|error| Error::invalid(format!("invalid directory {dir:?}: {error}")))?;
-        let mut target = Target::new(dir);
+        let mut target = Target::new(Arc::new(StdBackend::new()), dir);
         if let Err(error) = target.check_unused() {
             let is_data_dir =
                 matches!(LogDir::inspect(&*target.backend, &target.dir), Ok(DirContents::DataDir));
@@ -201,7 +210,7 @@ impl Restore {
                 }
                 other => other.into(),
             })?;
-        let mut report = self.fill(Target::new(import.staging()), state, progress)?;
+        let mut report = self.fill(Target::new(store.backend.clone(), import.staging()), state, progress)?;
         let (recovery, ids) = import.finish()?;
 
         report.warnings.extend(recovery.warnings);

@@ -11,3 +11,19 @@ pub(crate) use kseg_io_backends::internal::env::{
 pub(crate) fn rng() -> fastrand::Rng {
     fastrand::Rng::with_seed(env::random())
 }
+
+/// Maps `items` on up to `threads` threads, including the caller's. The results are in no particular order.
+pub(crate) fn try_map<T: Sync, R: Send, E: Send>(
+    threads: usize,
+    items: &[T],
+    work: impl Fn(&T) -> Result<R, E> + Sync,
+) -> Result<Vec<R>, E> {
+    let rest = Mutex::new(items.iter());
+    let some = || std::iter::from_fn(|| rest.lock().next()).map(&work).collect::<Result<Vec<_>, _>>();
+
+    let mut results = Vec::with_capacity(items.len());
+    for part in env::on_threads(threads.min(items.len()), &some) {
+        results.extend(part?);
+    }
+    Ok(results)
+}

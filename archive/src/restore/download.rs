@@ -19,6 +19,9 @@ use crate::{Error, Gap, Progress, Result};
 /// The size of a read from a file that an earlier attempt has left.
 const STEP: usize = 1 << 20;
 
+/// The size from which a file is synced as soon as it is complete. Smaller ones are synced together.
+const SYNC_BYTES: u64 = 1 << 20;
+
 /// The objects to download, by the path of their file.
 type Files = BTreeMap<PathBuf, (String, Object)>;
 
@@ -33,6 +36,9 @@ impl Output {
         let range = self.position..self.position + bytes.len() as u64;
         write_all(&*self.file, self.position, bytes.into())?;
         self.position = range.end;
+        if self.position < SYNC_BYTES {
+            return Ok(());
+        }
         self.file.submit(Op::Advise { range, how: Advice::WriteBack }).wait().result.map(drop)
     }
 
@@ -42,7 +48,7 @@ impl Output {
 }
 
 impl Target {
-    /// Downloads and syncs the files of `plan`. A partial plan loses the blocks that turn out to be damaged.
+    /// Downloads the files of `plan`. A partial plan loses the blocks that turn out to be damaged.
     pub(super) fn download(
         &mut self,
         bucket: &Bucket,
@@ -116,7 +122,6 @@ impl Target {
         for (path, (name, object)) in files {
             let known = self.existing(&path, object).map_err(Error::local)?;
             if known == object && known.size > 0 {
-                self.backend.names().sync_file(&path).map_err(Error::local)?;
                 self.downloaded.insert(path, name);
             } else {
                 wanted.push((path, ((name, object), known)));
@@ -148,7 +153,10 @@ impl Target {
             self.progress.bytes += bytes.len() as u64;
             output.write(bytes).map_err(Error::local)?;
             if is_last {
-                output.sync().map_err(Error::local)?;
+                if output.position >= SYNC_BYTES {
+                    // The later sync through another handle could miss an error of this writeback.
+                    output.sync().map_err(Error::local)?;
+                }
                 self.downloaded.insert(path.clone(), name.clone());
             } else {
                 open = Some(output);

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS};
+use kseg_format::checkpoint::checkpoint_files::{
+    CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS,
+};
 use kseg_format::checkpoint::print_offsets;
-use kseg_format::metadata_files::{CleanShutdown, MetaProperties, PartitionMetadata};
-use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_io_backends::{Held, IoError, Kind, Op, OpenHow, StdBackend, write_all};
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
+use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::{Held, IoError, Kind, wait_all};
 use kseg_log::directory::{CLUSTER_METADATA_TOPIC, LoadOptions};
-use kseg_log::internal::inspect::Offloaded;
 use kseg_log::internal::own_files::UNFINISHED_COPY;
 use kseg_log::{LogDir, LogDirOptions};
 use kseg_repair::Repair;
@@ -20,11 +21,12 @@ use kseg_store::internal::{
 use kseg_store::{Backend, Store};
 
 use super::RestoreReport;
-use super::plan::{Plan, empty_segment};
-use super::until::Cut;
+use super::folders::Folder;
+use super::plan::Plan;
 use crate::manifest::{ArchiveManifest, RESTORED_FILE};
 use crate::read::read_object;
 use crate::report::to_time;
+use crate::sync::try_map;
 use crate::{Archive, ArchivedTopic, Error, Progress, Result};
 
 /// The contents of `kseg-topics.json` during a restore. A parser reports the unknown field by its name.
@@ -34,6 +36,8 @@ const NOTICE_START: &[u8] = b"{\"this restore is unfinished;";
 const LOCK: &str = ".lock";
 /// The size of a download from which it is kept after any error.
 const KEPT_BYTES: u64 = 16 << 20;
+/// The number of threads that build indexes and create files. They do not wait for syncs.
+const FOLDER_THREADS: usize = 4;
 
 pub(super) struct Target {
     pub(super) backend: Arc<dyn Backend>,
@@ -48,8 +52,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    pub(super) fn new(dir: PathBuf) -> Target {
-        let (backend, staging) = (Arc::new(StdBackend::new()), dir.join(RESTORE_STAGING));
+    pub(super) fn new(backend: Arc<dyn Backend>, dir: PathBuf) -> Target {
+        let staging = dir.join(RESTORE_STAGING);
         let (downloaded, progress) = Default::default();
         Target { backend, dir, staging, downloaded, progress, is_resumed: false, lock: None }
     }
@@ -149,59 +153,20 @@ impl Target {
             .map(|(path, file)| read_object(&archive.bucket, file.name(path), file.object))
             .transpose()?;
         self.download(&archive.bucket, &mut plan, progress)?;
-        let (manifest, mut partitions) = (&plan.manifest, Vec::new());
-        for (_, topic, index, log) in manifest.partitions() {
-            let partition = TopicPartition::new(&*topic.name, index);
-            let local = &log.segments[plan.offloaded.get(&partition).copied().unwrap_or(0)..];
-            partitions.push((partition, topic.entry.id, log, local));
-        }
-        let names = self.backend.names();
-        let (mut starts, mut ends, mut compacted) = (Vec::new(), Vec::new(), Vec::new());
-        for (partition, id, log, local) in &partitions {
-            let folder = self.staging.join(partition.to_string());
-            let write = |name: &str, contents: &[u8]| {
-                names.write(&folder.join(name), contents, true).map_err(Error::local)
-            };
-            names.create_dir_all(&folder).map_err(Error::local)?;
-            let (start, end) = (Offset::new(log.start), Offset::new(log.end_with_gaps()));
-            let local_start = local.first().map_or(end, |first| Offset::new(first.base).max(start));
-            let is_offloaded = local.len() < log.segments.len();
-            if is_offloaded {
-                let times = log.segments.iter().rev().skip(local.len()).map(|segment| segment.time_ms);
-                let (archive, newest_ms) = (archive.url().to_owned(), times.max().unwrap_or(-1));
-                write(Offloaded::FILE_NAME, &Offloaded { start, archive, newest_ms }.to_bytes())?;
-            }
-            if let Some((cut, last)) = plan.cuts.get(partition).zip(local.last()) {
-                self.cut(&folder.join(last.file_name()), cut).map_err(Error::local)?;
-            }
-            empty_segment(log, local).map_or(Ok(()), |name| write(&name, &[]))?;
-            if *id != Uuid::ZERO {
-                write(PartitionMetadata::FILE_NAME, &PartitionMetadata::new(*id).to_bytes())?;
-            }
-            names.sync_dir(&folder).map_err(Error::local)?;
-            if partition.topic != CLUSTER_METADATA_TOPIC {
-                starts.push((partition, if is_offloaded { local_start } else { start }));
-                starts.pop_if(|(_, start)| local.first().is_none_or(|first| first.base >= start.get()));
-                ends.push((
-                    partition,
-                    log.high_watermark.map_or(end, |offset| Offset::new(offset).clamp(start, end)),
-                ));
-                compacted.extend(
-                    (log.compacted > 0).then(|| (partition, Offset::new(log.compacted.min(log.end())))),
-                );
-            }
-        }
-        self.write(LOG_STARTS, &print_offsets(starts))?;
-        self.write(HIGH_WATERMARKS, &print_offsets(ends))?;
-        self.write(CLEANER_OFFSETS, &print_offsets(compacted))?;
-        positions_file(&manifest.positions).map_or(Ok(()), |(name, contents)| self.write(name, &contents))?;
-        self.write(RESTORED_FILE, &serde_json::to_vec(&plan.last_batches).map_err(Error::local)?)?;
+
+        let manifest = &plan.manifest;
+        let folders = Folder::all(&plan, &self.staging);
+        let needs_recovery = self.complete(archive.url(), &plan, &folders)?;
         self.publish().map_err(Error::local)?;
-        self.open(manifest, identity)?;
-        for (partition, ..) in partitions.iter().filter(|(_, _, log, _)| plan.partial && !log.gaps.is_empty())
-        {
-            self.repair(partition)?;
+        if !needs_recovery {
+            self.write(CleanShutdown::FILE_NAME, &CleanShutdown { broker_epoch: None }.to_bytes())?;
         }
+
+        self.open(manifest, identity)?;
+        for folder in folders.iter().filter(|folder| plan.partial && !folder.log.gaps.is_empty()) {
+            self.repair(&folder.partition)?;
+        }
+
         let (topics, uploaded) = (ArchivedTopic::all(manifest), to_time(manifest.written_ms));
         let (mut gaps, warnings) = (plan.findings.gaps, plan.findings.warnings);
         gaps.sort_by(|a, b| {
@@ -209,6 +174,43 @@ impl Target {
         });
         let is_complete = gaps.is_empty() && !plan.has_other_loss;
         Ok(RestoreReport { topics, bytes: self.progress.bytes, uploaded, gaps, warnings, is_complete })
+    }
+
+    /// Writes the files that were not downloaded, and syncs all files together. Returns whether any partition needs recovery.
+    fn complete(&self, archive_url: &str, plan: &Plan, folders: &[Folder<'_>]) -> Result<bool> {
+        let backend = &*self.backend;
+        let completed = try_map(FOLDER_THREADS, folders, |folder| folder.complete(backend, archive_url))?;
+        let needs_recovery = plan.manifest.origin.broker || completed.iter().any(|files| !files.is_complete);
+        let mut unsynced = Vec::from_iter(completed.into_iter().flat_map(|files| files.unsynced));
+
+        let checkpoint = |offset: fn(&Folder<'_>) -> Option<Offset>| {
+            let listed = folders.iter().filter(|folder| folder.partition.topic != CLUSTER_METADATA_TOPIC);
+            print_offsets(
+                listed.filter_map(|folder| Some((&folder.partition, offset(folder)?))).collect::<Vec<_>>(),
+            )
+        };
+        let mut root_files = vec![
+            (LOG_STARTS, checkpoint(|folder| folder.start_to_store())),
+            (HIGH_WATERMARKS, checkpoint(|folder| Some(folder.high_watermark()))),
+            (CLEANER_OFFSETS, checkpoint(|folder| folder.compacted())),
+            (RESTORED_FILE, serde_json::to_vec(&plan.last_batches).map_err(Error::local)?),
+        ];
+        root_files.extend(positions_file(&plan.manifest.positions));
+        if !needs_recovery {
+            root_files.push((RECOVERY_POINTS, checkpoint(|folder| Some(folder.end()))));
+        }
+        for (name, contents) in root_files {
+            let path = self.dir.join(name);
+            backend.names().write(&path, &contents, false).map_err(Error::local)?;
+            unsynced.push(path);
+        }
+
+        let files = self.downloaded.keys().chain(&unsynced).map(|path| (path, Kind::File));
+        let paths = files.chain(folders.iter().map(|folder| (&folder.path, Kind::Dir)));
+        for done in wait_all(paths.map(|(path, kind)| backend.names().start_sync(path, kind))) {
+            done.result.map_err(Error::local)?;
+        }
+        Ok(needs_recovery)
     }
 
     /// Moves the finished partitions and files into the directory.
@@ -221,14 +223,7 @@ impl Target {
         names.sync_dir(&self.dir)
     }
 
-    fn cut(&self, segment: &Path, cut: &Cut) -> Result<(), IoError> {
-        let file = self.backend.open(segment, OpenHow::Write)?;
-        file.submit(Op::SetLen { len: cut.position }).wait().result?;
-        write_all(&*file, cut.position, cut.rest.clone().freeze().into())?;
-        file.submit(Op::Flush { metadata: true }).wait().result.map(drop)
-    }
-
-    /// Makes the directory usable, and runs recovery once.
+    /// Makes the directory usable, and opens it once.
     fn open(&mut self, manifest: &ArchiveManifest, identity: Option<Vec<u8>>) -> Result<()> {
         let topics = BTreeMap::from_iter(
             manifest.topics.values().map(|topic| (topic.name.clone(), topic.entry.clone())),
@@ -243,6 +238,7 @@ impl Target {
             self.lock = None;
             // No maintenance must run, because retention could delete restored records before anyone has seen them.
             return Ok(Store::builder()
+                .custom_backend(self.backend.clone())
                 .maintenance_interval(std::time::Duration::MAX)
                 .open(&self.dir)?
                 .close()?);
