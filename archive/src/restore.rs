@@ -6,7 +6,7 @@
 //! loss, the next restore checks each file that it keeps against its checksum, syncs it again, and removes all others.
 //!
 //! The indexes and leader epochs are built from the batches, because an uploaded index may be from another moment than its
-//! segment. A store is then marked as cleanly shut down. Recovery runs instead for a broker, and if any partition has producer
+//! segment. A store then gets a sealed manifest, as a backup does. Recovery runs instead for a broker, and if any partition has producer
 //! state or lost records.
 
 mod download;

@@ -12,18 +12,22 @@ pub(crate) fn rng() -> fastrand::Rng {
     fastrand::Rng::with_seed(env::random())
 }
 
-/// Maps `items` on up to `threads` threads, including the caller's. The results are in no particular order.
+/// Maps `items` on up to `threads` threads, including the caller's. The results are in the same order.
 pub(crate) fn try_map<T: Sync, R: Send, E: Send>(
     threads: usize,
     items: &[T],
     work: impl Fn(&T) -> Result<R, E> + Sync,
 ) -> Result<Vec<R>, E> {
-    let rest = Mutex::new(items.iter());
-    let some = || std::iter::from_fn(|| rest.lock().next()).map(&work).collect::<Result<Vec<_>, _>>();
+    let rest = Mutex::new(items.iter().enumerate());
+    let some = || {
+        let taken = std::iter::from_fn(|| rest.lock().next());
+        taken.map(|(index, item)| Ok((index, work(item)?))).collect::<Result<Vec<_>, E>>()
+    };
 
     let mut results = Vec::with_capacity(items.len());
     for part in env::on_threads(threads.min(items.len()), &some) {
         results.extend(part?);
     }
-    Ok(results)
+    results.sort_unstable_by_key(|(index, _)| *index);
+    Ok(results.into_iter().map(|(_, result)| result).collect())
 }

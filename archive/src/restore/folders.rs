@@ -1,5 +1,6 @@
 //! Completing the folders of the downloaded partitions.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use kseg_format::metadata_files::PartitionMetadata;
@@ -47,6 +48,13 @@ impl<'p> Folder<'p> {
 
     pub(super) fn end(&self) -> Offset {
         Offset::new(self.log.end_with_gaps())
+    }
+
+    /// Returns the offsets that do not stay in the archive.
+    pub(super) fn local_offsets(&self) -> Range<Offset> {
+        let start =
+            self.local.first().map_or(self.end(), |first| Offset::new(first.base.max(self.log.start)));
+        start..self.end()
     }
 
     /// Returns the log start offset, unless the name of the first segment implies it.
@@ -97,9 +105,7 @@ impl<'p> Folder<'p> {
 
         let mut files = SideFiles::default();
         if !self.is_of_broker && self.log.gaps.is_empty() {
-            let local_start =
-                self.local.first().map_or(self.end(), |first| Offset::new(first.base).max(start));
-            files = write_side_files(backend, &self.path, self.topic, &bases, local_start..self.end())?;
+            files = write_side_files(backend, &self.path, self.topic, &bases, self.local_offsets())?;
         }
         files.unsynced.extend(unsynced);
         Ok(files)

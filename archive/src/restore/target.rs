@@ -12,18 +12,20 @@ use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Held, IoError, Kind, wait_all};
 use kseg_log::directory::{CLUSTER_METADATA_TOPIC, LoadOptions};
+use kseg_log::internal::inspect::CopyManifest;
 use kseg_log::internal::own_files::UNFINISHED_COPY;
 use kseg_log::{LogDir, LogDirOptions};
 use kseg_repair::Repair;
 use kseg_store::internal::{
-    ID_FILE, RESTORE_STAGING, Readers, create_marked, move_entry, positions_file, topics_file, write_notice,
+    ID_FILE, RESTORE_STAGING, Readers, TopicEntry, closed_store_files, create_marked, move_entry,
+    positions_file, topics_file, write_notice,
 };
 use kseg_store::{Backend, Store};
 
 use super::RestoreReport;
 use super::folders::Folder;
 use super::plan::Plan;
-use crate::manifest::{ArchiveManifest, RESTORED_FILE};
+use crate::manifest::RESTORED_FILE;
 use crate::read::read_object;
 use crate::report::to_time;
 use crate::sync::try_map;
@@ -38,6 +40,8 @@ const LOCK: &str = ".lock";
 const KEPT_BYTES: u64 = 16 << 20;
 /// The number of threads that build indexes and create files. They do not wait for syncs.
 const FOLDER_THREADS: usize = 4;
+
+type Topics = BTreeMap<String, TopicEntry>;
 
 pub(super) struct Target {
     pub(super) backend: Arc<dyn Backend>,
@@ -156,13 +160,16 @@ impl Target {
 
         let manifest = &plan.manifest;
         let folders = Folder::all(&plan, &self.staging);
-        let needs_recovery = self.complete(archive.url(), &plan, &folders)?;
+        let claims = self.complete(archive.url(), &plan, &folders)?;
         self.publish().map_err(Error::local)?;
-        if !needs_recovery {
-            self.write(CleanShutdown::FILE_NAME, &CleanShutdown { broker_epoch: None }.to_bytes())?;
-        }
 
-        self.open(manifest, identity)?;
+        let topics =
+            manifest.topics.values().map(|topic| (topic.name.clone(), topic.entry.clone())).collect();
+        if manifest.origin.broker {
+            self.finish_broker(&topics, identity)?;
+        } else {
+            self.finish_store(&topics, manifest.origin.id.as_deref(), claims)?;
+        }
         for folder in folders.iter().filter(|folder| plan.partial && !folder.log.gaps.is_empty()) {
             self.repair(&folder.partition)?;
         }
@@ -176,12 +183,28 @@ impl Target {
         Ok(RestoreReport { topics, bytes: self.progress.bytes, uploaded, gaps, warnings, is_complete })
     }
 
-    /// Writes the files that were not downloaded, and syncs all files together. Returns whether any partition needs recovery.
-    fn complete(&self, archive_url: &str, plan: &Plan, folders: &[Folder<'_>]) -> Result<bool> {
+    /// Writes the files that were not downloaded, and syncs all files together. Returns the manifest of a store that needs no
+    /// recovery.
+    fn complete(
+        &self,
+        archive_url: &str,
+        plan: &Plan,
+        folders: &[Folder<'_>],
+    ) -> Result<Option<CopyManifest>> {
         let backend = &*self.backend;
         let completed = try_map(FOLDER_THREADS, folders, |folder| folder.complete(backend, archive_url))?;
-        let needs_recovery = plan.manifest.origin.broker || completed.iter().any(|files| !files.is_complete);
-        let mut unsynced = Vec::from_iter(completed.into_iter().flat_map(|files| files.unsynced));
+
+        let mut claims = (!plan.manifest.origin.broker).then(CopyManifest::default);
+        let mut unsynced = Vec::new();
+        for (folder, files) in folders.iter().zip(completed) {
+            unsynced.extend(files.unsynced);
+            match (&mut claims, files.segments) {
+                (Some(claims), Some(segments)) => {
+                    claims.add(&folder.partition, folder.local_offsets(), &segments)
+                }
+                _ => claims = None,
+            }
+        }
 
         let checkpoint = |offset: fn(&Folder<'_>) -> Option<Offset>| {
             let listed = folders.iter().filter(|folder| folder.partition.topic != CLUSTER_METADATA_TOPIC);
@@ -196,7 +219,7 @@ impl Target {
             (RESTORED_FILE, serde_json::to_vec(&plan.last_batches).map_err(Error::local)?),
         ];
         root_files.extend(positions_file(&plan.manifest.positions));
-        if !needs_recovery {
+        if claims.is_some() {
             root_files.push((RECOVERY_POINTS, checkpoint(|folder| Some(folder.end()))));
         }
         for (name, contents) in root_files {
@@ -210,7 +233,7 @@ impl Target {
         for done in wait_all(paths.map(|(path, kind)| backend.names().start_sync(path, kind))) {
             done.result.map_err(Error::local)?;
         }
-        Ok(needs_recovery)
+        Ok(claims)
     }
 
     /// Moves the finished partitions and files into the directory.
@@ -223,29 +246,39 @@ impl Target {
         names.sync_dir(&self.dir)
     }
 
-    /// Makes the directory usable, and opens it once.
-    fn open(&mut self, manifest: &ArchiveManifest, identity: Option<Vec<u8>>) -> Result<()> {
-        let topics = BTreeMap::from_iter(
-            manifest.topics.values().map(|topic| (topic.name.clone(), topic.entry.clone())),
-        );
-        if !manifest.origin.broker {
-            manifest
-                .origin
-                .id
-                .as_ref()
-                .map_or(Ok(()), |id| self.write(ID_FILE, format!("{id}\n").as_bytes()))?;
-            self.write(LogDir::TOPICS_FILE, &topics_file(&topics))?;
-            self.lock = None;
-            // No maintenance must run, because retention could delete restored records before anyone has seen them.
-            return Ok(Store::builder()
-                .custom_backend(self.backend.clone())
-                .maintenance_interval(std::time::Duration::MAX)
-                .open(&self.dir)?
-                .close()?);
+    /// Makes a store's directory usable. Runs recovery unless there are `claims`.
+    fn finish_store(
+        &mut self,
+        topics: &Topics,
+        id: Option<&str>,
+        claims: Option<CopyManifest>,
+    ) -> Result<()> {
+        let topics_file = topics_file(topics);
+        let needs_recovery = claims.is_none();
+
+        let mut files = Vec::from_iter(id.map(|id| (ID_FILE, format!("{id}\n").into_bytes())));
+        if let Some(claims) = claims {
+            files.extend(closed_store_files(claims, &topics_file)?);
         }
+        files.push((LogDir::TOPICS_FILE, topics_file));
+        for (name, contents) in files {
+            self.write(name, &contents)?;
+        }
+        self.lock = None;
+
+        if needs_recovery {
+            // No maintenance must run, because retention could delete restored records before anyone has seen them.
+            let builder = Store::builder().maintenance_interval(std::time::Duration::MAX);
+            builder.open(&self.dir)?.close()?;
+        }
+        Ok(())
+    }
+
+    /// Makes a broker's directory usable, and runs recovery once.
+    fn finish_broker(&mut self, topics: &Topics, identity: Option<Vec<u8>>) -> Result<()> {
         identity.map_or(Ok(()), |identity| self.write(MetaProperties::FILE_NAME, &identity))?;
         if topics.values().any(|topic| topic.registered) {
-            self.write(LogDir::TOPICS_FILE, &topics_file(&topics))?;
+            self.write(LogDir::TOPICS_FILE, &topics_file(topics))?;
         } else {
             let names = self.backend.names();
             names

@@ -83,11 +83,16 @@ fn after_a_power_loss_at_any_sync_a_restore_is_whole_or_unfinished() {
 
             let disk = Arc::new(disk.after(Loss::Everything));
             if Target::new(disk.clone(), DIR.into()).check_unused().is_ok() {
+                if disk.names().stat(DIR.as_ref()).unwrap().is_some() {
+                    let opened = Store::builder().custom_backend(disk.clone()).open(DIR);
+                    assert!(opened.is_err(), "{call:?} {passed}");
+                }
                 restore(&archive, disk.clone()).unwrap();
             }
             assert!(partition_files(&*disk, DIR.as_ref()) == expected, "{call:?} {passed}");
 
             let store = Store::builder().custom_backend(disk).open(DIR).unwrap();
+            assert_eq!(store.recovery().warnings, [""; 0]);
             let ends = store.topic("t").unwrap().partitions().into_iter().map(|one| one.end_offset());
             assert_eq!(Vec::from_iter(ends), [RECORDS; 2]);
         }
@@ -101,11 +106,11 @@ fn a_restore_syncs_each_file_of_a_partition_once() {
         let metered = Arc::new(Metered::new(Arc::new(PowerLoss::new())));
         restore(&archive, metered.clone()).unwrap();
 
-        let is_file_sync = |call| matches!(call, Call::Flush | Call::SyncFile);
-        let tallies = metered.tallies().into_iter().filter(|((call, _), _)| is_file_sync(*call));
+        let is_sync = |call| matches!(call, Call::Flush | Call::SyncFile | Call::SyncDir);
+        let tallies = metered.tallies().into_iter().filter(|((call, _), _)| is_sync(*call));
         tallies.map(|(_, tally)| tally.calls).sum::<u64>()
     };
 
-    // The segment, its two indexes, the leader epochs and the topic id.
-    assert_eq!(syncs(3) - syncs(2), 5);
+    // The segment, its two indexes, the leader epochs, the topic id and the folder.
+    assert_eq!(syncs(3) - syncs(2), 6);
 }

@@ -17,6 +17,12 @@ use crate::own_files::{MANIFEST, TOPICS};
 #[derive(Debug)]
 pub struct CopyManifest(Manifest);
 
+impl Default for CopyManifest {
+    fn default() -> Self {
+        CopyManifest::new(&Manifest::default())
+    }
+}
+
 impl CopyManifest {
     /// Starts with the deletions that `source` has recorded.
     pub(crate) fn new(source: &Manifest) -> CopyManifest {

@@ -1,4 +1,4 @@
-//! Builds the indexes and leader epochs of a restored partition from its batches, as a backup does while it copies them.
+//! Builds the files that turn restored segments into a closed store, like the one that a backup writes.
 #![allow(clippy::missing_errors_doc, reason = "a hidden interface between pinned crates")]
 
 use std::ops::Range;
@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
 use kseg_io_backends::OpenHow;
+use kseg_log::internal::inspect::CopyManifest;
 
-use super::TopicEntry;
 use super::segment::{Extension, SegmentCopy, epochs_file};
+use super::{CONFIG_FILE, TopicEntry};
 use crate::topics::config::{base_config, pairs};
 use crate::{Backend, Error, ErrorKind, Result};
 
@@ -18,8 +19,9 @@ use crate::{Backend, Error, ErrorKind, Result};
 pub struct SideFiles {
     /// The written files that have contents. An empty file needs only the sync of its folder.
     pub unsynced: Vec<PathBuf>,
-    /// Whether the partition opens without recovery. Only recovery builds producer state, and judges damage.
-    pub is_complete: bool,
+    /// The base offset and the size of each segment, unless the partition needs recovery. Only recovery builds producer state,
+    /// and judges damage.
+    pub segments: Option<Vec<(Offset, u64)>>,
 }
 
 /// Writes the side files for the segments in `folder`, which have the ascending `bases` and hold `offsets`. Syncs nothing.
@@ -68,7 +70,18 @@ pub fn write_side_files(
 
     if reached == Some(offsets.end.get()) {
         write(LEADER_EPOCHS, &epochs_file(&segments, offsets.start.get()))?;
-        files.is_complete = true;
+        let sizes = bases.iter().zip(&segments).map(|(&base, segment)| (Offset::new(base), segment.size));
+        files.segments = Some(sizes.collect());
     }
+    Ok(files)
+}
+
+/// Returns the names and contents of a store's default settings, its manifest and the marker that seals it, in that order.
+pub fn closed_store_files(claims: CopyManifest, topics_file: &[u8]) -> Result<Vec<(&'static str, Vec<u8>)>> {
+    // Without this default, a tool would apply Kafka's retention time.
+    let config = serde_json::json!({ "version": 1, "defaults": { "retention.ms": "-1" } });
+
+    let mut files = vec![(CONFIG_FILE, format!("{config:#}\n").into_bytes())];
+    files.extend(claims.finish(topics_file)?);
     Ok(files)
 }
