@@ -36,6 +36,8 @@ pub(crate) enum App {
     Tenants(u64),
     /// Opens a store with this many topics, appends one record and closes it.
     Script(u64),
+    /// Works like `Script`, with one topic that has this many partitions.
+    WideScript(u64),
     /// Tasks follow a topic that gets `records` records every 2 ms.
     Delivery { subscribers: u64, partitions: u64, records: u64, is_durable: bool },
     /// One task awaits each append.
@@ -90,8 +92,10 @@ pub(crate) fn rows() -> Vec<Row> {
         row("app-tenants-500",       "Create 500 topics with a record, and close", Tenants(500)),
         row("app-tenants-5000",      "The same with 5,000 topics",                 Tenants(5000)),
         row("app-script-1",          "Open, append and close, with 1 topic",       Script(1)),
+        row("app-script-60",         "The same with 60 topics",                    Script(60)),
         row("app-script-500",        "The same with 500 topics",                   Script(500)),
         row("app-script-5000",       "The same with 5,000 topics",                 Script(5000)),
+        row("app-script-wide",       "The same with one topic of 500 partitions",  WideScript(500)),
         row("app-await",             "One task awaits each append (reference: a thread)", Await),
         row("app-subscribers-100",   "100 subscribers",                            follow(100, true)),
         row("app-subscribers-1000",  "1,000 subscribers",                          follow(1000, true)),
@@ -113,6 +117,7 @@ impl App {
             App::Process { batch, .. } => App::Process { records: 2000, batch },
             App::Tenants(topics) => App::Tenants(few(topics)),
             App::Script(topics) => App::Script(few(topics)),
+            App::WideScript(partitions) => App::WideScript(few(partitions)),
             App::Delivery { subscribers, partitions, records, is_durable } => App::Delivery {
                 subscribers: few(subscribers),
                 partitions: few(partitions),

@@ -24,6 +24,11 @@ pub(crate) trait Storage {
     /// Opens the storage, durably adds `value` to each of the first `topics` topics in turn, and closes it.
     fn visit(&self, dir: &Path, topics: u64, value: &[u8]) -> Result<()>;
 
+    /// Works like [`visit`](Self::visit) for the partitions of the first topic. Without partitions, each is a topic.
+    fn fill_partitions(&self, dir: &Path, partitions: u64, value: &[u8]) -> Result<()> {
+        self.visit(dir, partitions, value)
+    }
+
     /// Opens the storage, and returns a function that adds a value to each of the first `topics` topics with one commit.
     #[cfg(feature = "peers")]
     fn writer(&self, dir: &Path, topics: u64) -> Result<impl FnMut(&[u8]) -> Result<()>>;
@@ -60,8 +65,13 @@ pub(super) fn measure(storage: &impl Storage, task: &Task) -> Result<Sample> {
             expect("the number of values", topics, storage.count(&task.dir, topics)?)?;
             Ok(sample)
         }
-        App::Script(topics) => {
-            visit(topics)?;
+        App::Script(topics) | App::WideScript(topics) => {
+            match task.app {
+                App::WideScript(partitions) => {
+                    storage.fill_partitions(&task.dir, partitions, values.get(0))?
+                }
+                _ => visit(topics)?,
+            }
             let mut runs = 0;
             let sample = timed(|| repeat(task.time, |_| visit(1)).inspect(|&count| runs = count))?;
             expect("the number of values", topics + runs, storage.count(&task.dir, topics)?)?;
@@ -171,6 +181,15 @@ impl Storage for Kseg {
         let store = self.open(dir)?;
         for topic in 0..topics {
             store.topic(&format!("t{topic}"))?.append(Record::new(value))?.wait()?;
+        }
+        Ok(store.close()?)
+    }
+
+    fn fill_partitions(&self, dir: &Path, partitions: u64, value: &[u8]) -> Result<()> {
+        let store = self.open(dir)?;
+        let config = kseg_store::TopicConfig::new().partitions(partitions.try_into()?);
+        for partition in store.topic_with("t0", config)?.partitions() {
+            partition.append(Record::new(value))?.wait()?;
         }
         Ok(store.close()?)
     }

@@ -113,7 +113,7 @@ const FIRST_SEGMENT: &str = "00000000000000000000.log";
 
 /// Opens the job's backend for the file system of `dir`.
 pub(super) fn open_backend(job: &Job, dir: &Path) -> Result<Arc<dyn kseg_io_backends::Backend>> {
-    let spec: kseg_io_backends::BackendSpec = job.backend.as_deref().unwrap_or("std").parse()?;
+    let spec: kseg_io_backends::BackendSpec = job.backend.as_deref().unwrap_or("default").parse()?;
     Ok(spec.open_in(dir)?.backend)
 }
 
