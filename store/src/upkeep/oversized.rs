@@ -79,13 +79,20 @@ pub(crate) fn trim_below_cap(log: &StoreLog, cap: u64) -> Result<()> {
         excess -= segment.size();
     }
 
-    // The batch with the last excess byte goes too.
     let last = batch_at(log, offsets, excess.saturating_sub(1))?;
     let fetch = log.read(last.max(log.log_start_offset()), 1, Isolation::HighWatermark, true)?;
     let Some(region) = fetch.region else { return Ok(()) };
     let bytes = region.to_bytes().map_err(Error::storage)?;
-    if let Some(Ok(batch)) = Batches::new(&bytes).next() {
-        log.delete_records_before_durable(batch.next_offset())?;
+    let (Some(Ok(batch)), Some(place)) = (Batches::new(&bytes).next(), fetch.place) else { return Ok(()) };
+
+    // The batch with the last excess byte stays if the limit needs it, unless it takes most of the room.
+    let kept_with_last = kept_max + excess.saturating_sub(place.position);
+    let is_needed = kept_with_last.saturating_sub(batch.size() as u64) < limit;
+    let leaves_room = kept_with_last <= limit + (cap - limit) / 2;
+    let start = if is_needed && leaves_room { last } else { batch.next_offset() };
+
+    if start > log.log_start_offset() {
+        log.delete_records_before_durable(start)?;
     }
     Ok(())
 }
