@@ -177,7 +177,7 @@ fn one_call_compacts_a_log_in_the_background() {
 }
 
 #[test]
-fn a_reader_of_a_closed_log_continues_after_the_next_writer_has_emptied_its_segment() {
+fn a_reader_of_a_closed_log_passes_a_segment_that_compaction_has_emptied() {
     let config = LogConfig::from_pairs([("cleanup.policy", "compact")]).unwrap();
     let options = OpenOptions { config, ..OpenOptions::new(memory()) };
     let log = Log::open_unreplicated("prices", options.clone()).unwrap();

@@ -25,7 +25,7 @@ fn committed(log: &Log) -> Vec<i64> {
 }
 
 #[test]
-fn a_log_of_any_name_is_verified_and_repaired_through_its_folder_or_its_parent() {
+fn a_log_of_any_name_is_repaired_through_its_folder_or_its_parent() {
     for (folder, path) in [("kv", "/data"), ("kv", "/data/kv"), ("kv-0", "/data"), ("kv-0", "/data/kv-0")] {
         let disk = kseg_io_backends::open("memory").unwrap();
         let dir = Path::new("/data").join(folder);

@@ -57,8 +57,9 @@ impl Store {
         let subject = name.clone();
         let configure = move || {
             let topic = catalog.configure(&name, &config)?;
-            // `Topic::partition` then never blocks the caller's thread.
-            catalog.open_partitions(&topic).map(|()| topic)
+            // `Topic::partition` then does not block the caller's thread. It reports a partition that has failed.
+            drop(catalog.open_partitions(&topic));
+            Ok::<_, crate::Error>(topic)
         };
         let state = self.shared.catalog.worker.change(Lane::Topics, subject, configure).await?;
         Ok(Topic { state, store: self.shared.clone() })

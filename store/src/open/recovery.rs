@@ -23,7 +23,7 @@ use crate::write::queue::OnDamage;
 use crate::{Backend, Error, RecoveryReport, Result};
 
 /// The size of a store, in partitions, up to which the topics with retention or compaction are opened at once. A program that
-/// ends before the first maintenance run then still applies their limits.
+/// ends before the first maintenance run then still applies their limits. An open that accepts losses opens all topics of such a store.
 const MANAGED_AT_ONCE_MAX: usize = 64;
 
 /// Loads the topics. Those that are unwritable or lack space become unavailable. So do those with lost files, unless the caller
@@ -45,7 +45,9 @@ pub(crate) fn recover(
     // An archive uploads all topics at once.
     let mut untouched = if store.catalog.archive.is_some() { BTreeMap::new() } else { dir.find_untouched()? };
     if present.len() <= MANAGED_AT_ONCE_MAX {
-        untouched.retain(|one, _| dir.config_of(&one.topic).is_ok_and(|config| !is_managed(&config, false)));
+        untouched.retain(|one, _| {
+            !repairs_losses && dir.config_of(&one.topic).is_ok_and(|config| !is_managed(&config, false))
+        });
     }
 
     let mut dormant = BTreeMap::new();
@@ -66,6 +68,7 @@ pub(crate) fn recover(
         let entry = || topics.as_ref().ok()?.get(&one.topic);
         let is_own = |entry: &TopicEntry| entry.id != Uuid::ZERO && one.partition < entry.partitions;
         one.partition > 0
+            && !repairs_losses
             && !dormant.contains_key(&one.topic)
             && entry().is_some_and(is_own)
             && !dir.is_broker_topic(&one.topic)

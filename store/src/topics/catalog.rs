@@ -2,7 +2,7 @@
 //!
 //! A store's deletion of a topic commits when its marker file is durable. The next open finishes it.
 //!
-//! Lock order in a store: maintenance, each queue's `rewriting`, the catalog, each queue's `reclaiming`, the journal's `publishing`, the queues in
+//! Lock order in a store: maintenance, each queue's `rewriting`, the catalog, a topic's `is_ended`, each queue's `reclaiming`, the journal's `publishing`, the queues in
 //! partition order. A call that removes a live segment holds one of the first three, so a backup can take its cut.
 
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ use crate::topics::dormant::{Dormant, Untouched};
 use crate::topics::partitioner::Partitioner;
 use crate::topics::retention::segment_size_for_retention;
 use crate::topics::slot::PartitionSlot;
-use crate::write::queue::{Committer, Limits, Queue};
+use crate::write::queue::{Committer, Limits, OnDamage, Queue};
 use crate::{Backend, Durability, Error, Result, TopicConfig};
 
 /// The problem with a folder such as `orders-20250101`, after the place.
@@ -56,7 +56,7 @@ pub(crate) struct Catalog {
     pub(crate) worker: Worker,
     pub(crate) archive: Option<Arc<dyn Remote>>,
     pub(crate) limits: Limits,
-    /// Whether the catalog is closed. Held while a topic is created, altered or deleted, or a partition is opened.
+    /// Whether the catalog is closed. Held while a topic is created, altered or deleted.
     pub(crate) closed: Mutex<bool>,
     /// The marker of each topic whose deletion is not finished. Changed only while `closed` is held.
     deleted: Mutex<BTreeMap<String, PathBuf>>,
@@ -88,6 +88,8 @@ pub(crate) struct TopicState {
     pub(crate) settings: Mutex<Settings>,
     /// Whether a change of the settings has failed, so that the files or the queues may have other ones.
     is_in_doubt: Mutex<bool>,
+    /// Whether the topic has been deleted or closed. Held while its partitions are opened.
+    pub(super) is_ended: Mutex<bool>,
 }
 
 impl TopicState {
@@ -184,7 +186,9 @@ impl Catalog {
     /// Opens a topic that is dormant, or whose creation has failed halfway.
     pub(super) fn load_dormant(&self, name: &str, entry: &TopicEntry) -> Result<Arc<TopicState>> {
         let topics = self.topics.lock();
-        let intact = topics.dormant.get(name).filter(|topic| !topic.failed_in_recovery);
+        // A caller that has asked to accept losses expects them to be found.
+        let checks_all = self.limits.on_damage == OnDamage::Truncate;
+        let intact = topics.dormant.get(name).filter(|topic| !topic.failed_in_recovery && !checks_all);
         let later_logs = intact.into_iter().flat_map(|topic| (0..).zip(&topic.logs).skip(1));
         let untouched = later_logs.map(|(index, log)| (TopicPartition::new(name, index), *log)).collect();
         drop(topics);
@@ -231,6 +235,7 @@ impl Catalog {
             partitioner: Partitioner::new(entry.partitions.unsigned_abs(), records),
             settings: Mutex::new(entry.config.clone()),
             is_in_doubt: Mutex::new(false),
+            is_ended: Mutex::new(false),
         });
         topic.apply_settings()?;
         Ok(topic)
@@ -271,7 +276,7 @@ impl Catalog {
         let new = config.merge(name, old.clone(), || self.compacts(name))?;
         if new != old {
             // Maintenance applies the new limits only to open partitions.
-            self.fill_slots(&topic)?;
+            self.open_partitions(&topic)?;
         }
         if new != old
             && new.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
@@ -415,6 +420,7 @@ impl Catalog {
                 }
                 let marked = self.mark_deleted(name, id);
                 if self.is_deleted(name) {
+                    open.iter().for_each(|topic| topic.end());
                     let mut topics = self.topics.lock();
                     topics.open.remove(name);
                     topics.dormant.remove(name);
@@ -525,6 +531,7 @@ impl Catalog {
     pub(crate) fn close(&self) -> Result<()> {
         *self.closed.lock() = true;
         self.topics.lock().is_closed = true;
+        self.topics().iter().for_each(|topic| topic.end());
         removals::all(&self.dir);
         let mut errors = Queue::close_all(self.topics().iter().flat_map(|topic| topic.queues()));
         self.reserve.stop();

@@ -174,6 +174,6 @@ impl Catalog {
         if is_dormant && let Some(entry) = self.dir.topic(name)? {
             self.load_dormant(name, &entry)?;
         }
-        self.get(name).map_or(Ok(()), |topic| self.fill_slots(&topic))
+        self.get(name).map_or(Ok(()), |topic| self.open_partitions(&topic))
     }
 }

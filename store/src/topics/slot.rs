@@ -9,7 +9,7 @@ use kseg_log::internal::store::{ClosedLog, StoreLog};
 use kseg_log::{Isolation, TopicPartition};
 
 use crate::space::offload::Offload;
-use crate::sync::{Mutex, OnceLock};
+use crate::sync::{Mutex, MutexGuard, OnceLock};
 use crate::tasks::worker::Lane;
 use crate::topics::catalog::{Catalog, LOAD_THREADS, TopicState};
 use crate::write::queue::{Cleanup, Queue};
@@ -17,7 +17,7 @@ use crate::{Error, Result};
 
 /// A partition of an open topic.
 pub(crate) struct PartitionSlot {
-    /// Set while the catalog's `closed` lock is held.
+    /// Set while the topic's `is_ended` lock is held.
     queue: OnceLock<Arc<Queue>>,
     /// The log at its last shutdown. It applies until the queue is set.
     pub(crate) closed: ClosedLog,
@@ -78,6 +78,11 @@ impl TopicState {
         self.slots.iter().map(|(&index, slot)| (index, slot)).filter(|(_, slot)| slot.queue().is_none())
     }
 
+    /// Waits for the partitions that are being opened, and lets no other one open.
+    pub(super) fn end(&self) {
+        *self.is_ended.lock() = true;
+    }
+
     /// Returns whether all partitions are open.
     pub(crate) fn is_whole(&self) -> bool {
         self.unopened().next().is_none()
@@ -108,8 +113,7 @@ impl Catalog {
 
     /// Opens an existing partition of `topic`, unless it is open.
     pub(crate) fn open_partition<'t>(&self, topic: &'t TopicState, index: u32) -> Result<&'t Arc<Queue>> {
-        let closed = self.closed.lock();
-        self.check_current(topic, *closed)?;
+        let _opening = self.begin_opening(topic)?;
         self.fill_slot(topic, index)
     }
 
@@ -129,24 +133,7 @@ impl Catalog {
             return Ok(());
         }
 
-        let closed = self.closed.lock();
-        self.check_current(topic, *closed)?;
-        self.fill_slots(topic)
-    }
-
-    /// Fails if the store is closed, or if `topic` has been deleted. Another topic may have taken its name.
-    fn check_current(&self, topic: &TopicState, is_closed: bool) -> Result<()> {
-        if is_closed {
-            return Err(self.closed_error());
-        }
-        if !self.get(&topic.name).is_some_and(|current| std::ptr::eq(&*current, topic)) {
-            return Err(Error::Closed { path: self.dir.path().join(&topic.name) });
-        }
-        Ok(())
-    }
-
-    /// Works like [`open_partitions`](Self::open_partitions) for a caller that holds `closed`.
-    pub(super) fn fill_slots(&self, topic: &TopicState) -> Result<()> {
+        let _opening = self.begin_opening(topic)?;
         let indexes: Vec<_> = topic.unopened().map(|(index, _)| index).collect();
         if indexes.len() > 1 {
             let partitions: Vec<_> = indexes.iter().map(|&index| topic.partition(index)).collect();
@@ -158,6 +145,12 @@ impl Catalog {
         }
 
         indexes.into_iter().map(|index| self.fill_slot(topic, index).map(drop)).fold(Ok(()), Result::and)
+    }
+
+    /// Excludes the end of `topic`, or fails if it has been deleted or closed. Another topic may have taken its name.
+    fn begin_opening<'t>(&self, topic: &'t TopicState) -> Result<MutexGuard<'t, bool>> {
+        let is_ended = topic.is_ended.lock();
+        if *is_ended { Err(Error::Closed { path: self.dir.path().join(&topic.name) }) } else { Ok(is_ended) }
     }
 
     fn fill_slot<'t>(&self, topic: &'t TopicState, index: u32) -> Result<&'t Arc<Queue>> {

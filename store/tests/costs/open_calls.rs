@@ -83,8 +83,10 @@ fn the_calls_of_a_short_program_do_not_grow_with_the_partitions() {
 }
 
 #[test]
-fn the_syncs_of_a_short_program_do_not_grow_in_a_small_store() {
-    let syncs = |topics| Vec::from_iter(count(topics, 1).into_iter().map(|(name, _, syncs)| (name, syncs)));
+fn an_unused_topic_of_a_small_store_costs_no_sync() {
+    let syncs = |topics| Vec::from_iter(count(topics, 1).into_iter().map(|(.., syncs)| syncs));
 
-    assert_eq!(syncs(60), syncs(40));
+    assert_eq!(syncs(10), [2, 2, 7, 0, 3, 8]);
+    // The close replaces a larger manifest instead of appending to it.
+    assert_eq!(syncs(60), [2, 2, 8, 0, 3, 8]);
 }

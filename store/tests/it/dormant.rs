@@ -242,7 +242,7 @@ fn a_partition_is_opened_by_its_first_use_and_recovered_alone() {
 }
 
 #[test]
-fn a_partition_that_cannot_be_opened_fails_all_its_calls_and_spares_the_others() {
+fn a_partition_that_cannot_be_opened_fails_its_calls_and_spares_others() {
     let disk = closed_wide(70, TopicConfig::new(), 0);
     let segment = "/data/wide-3/00000000000000000000.log".as_ref();
     disk.names().rename(segment, "/segment".as_ref()).unwrap();
@@ -272,6 +272,8 @@ fn a_partition_that_cannot_be_opened_fails_all_its_calls_and_spares_the_others()
     let stats = store.stats().partitions;
     assert_eq!([stats[3].state, stats[4].state], [Health::Unavailable, Health::Healthy]);
     assert_eq!(offsets(&partitions[4]), [0, 1]);
+    let awaited = futures::executor::block_on(store.topic_async("wide")).unwrap();
+    assert_eq!(offsets(&awaited.partition(4).unwrap()), [0, 1]);
 
     disk.names().rename("/segment".as_ref(), segment).unwrap();
     assert_eq!(offsets(&topic.partition(3).unwrap()), [0, 1]);
@@ -309,7 +311,7 @@ fn new_limits_and_a_backup_reach_unopened_partitions() {
 }
 
 #[test]
-fn a_short_program_applies_retention_to_all_partitions_of_a_used_topic_or_a_small_store() {
+fn a_short_program_applies_retention_to_a_used_topic_or_a_small_store() {
     for (count, is_used) in [(12, false), (70, true)] {
         let disk = closed_wide(count, TopicConfig::new().retention(DAY), 5);
         let store = Store::builder().custom_backend(disk.clone()).open("/data").unwrap();
@@ -320,4 +322,43 @@ fn a_short_program_applies_retention_to_all_partitions_of_a_used_topic_or_a_smal
 
         assert!(open(disk).stats().partitions.iter().all(|one| one.start_offset == 2));
     }
+}
+
+#[test]
+fn truncate_corrupt_checks_all_partitions_of_a_used_topic() {
+    let disk = closed_wide(70, TopicConfig::new(), 0);
+    disk.names().remove("/data/wide-3/00000000000000000000.log".as_ref()).unwrap();
+
+    let store = builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap();
+    store.topic("wide").unwrap();
+    assert!(format!("{:?}", store.take_background_errors()).contains("wide-3"));
+    store.close().unwrap();
+
+    let store = open(disk);
+    assert_eq!((offsets(&wide(&store, 3)), wide(&store, 3).end_offset()), (vec![], 2));
+}
+
+#[test]
+fn the_first_use_of_a_partition_does_not_wait_for_a_new_topic() {
+    let (entered, has_entered) = std::sync::mpsc::channel();
+    let gate = Arc::new(parking_lot::Mutex::new(()));
+    let in_creation = Arc::clone(&gate);
+    let disk = Faulty::with_rule(closed_wide(70, TopicConfig::new(), 0), move |_, path, _| {
+        if path.starts_with("/data/new-0") {
+            entered.send(()).unwrap();
+            drop(in_creation.lock());
+        }
+        None
+    });
+    let store = open(Arc::new(disk));
+    let topic = store.topic("wide").unwrap();
+
+    let held = gate.lock();
+    std::thread::scope(|scope| {
+        scope.spawn(|| store.topic("new").unwrap());
+        has_entered.recv().unwrap();
+        assert_eq!(offsets(&topic.partition(3).unwrap()), [0, 1]);
+        drop(held);
+    });
+    store.close().unwrap();
 }
