@@ -106,10 +106,8 @@ pub fn encode_snapshot(entries: impl IntoIterator<Item = SnapshotEntry>) -> Vec<
 /// Decodes a producer snapshot and verifies its checksum.
 ///
 /// ```
-/// use kseg_format::{
-///     Offset, ProducerEpoch, ProducerId, Sequence, SnapshotBatch, SnapshotEntry, Timestamp, decode_snapshot,
-///     encode_snapshot,
-/// };
+/// use kseg_format::producer_snapshot::{SnapshotBatch, SnapshotEntry, decode_snapshot, encode_snapshot};
+/// use kseg_format::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 ///
 /// let producer = SnapshotEntry {
 ///     producer_id: ProducerId::new(1001),

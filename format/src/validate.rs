@@ -61,10 +61,8 @@ use rules::check_batch;
 ///
 /// ```
 /// use bytes::BytesMut;
-/// use kseg_format::{
-///     Batch, BatchOptions, LeaderEpoch, LeaderRules, Offset, Origin, RecordBatchBuilder, ScanRules, Timestamp,
-///     assign_offsets, scan_append,
-/// };
+/// use kseg_format::validate::{LeaderRules, ScanRules, assign_offsets, scan_append};
+/// use kseg_format::{Batch, BatchOptions, LeaderEpoch, Offset, Origin, RecordBatchBuilder, Timestamp};
 ///
 /// // A batch sent by a client.
 /// let mut builder = RecordBatchBuilder::new(BatchOptions::default());

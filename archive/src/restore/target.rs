@@ -14,11 +14,12 @@ use kseg_io_backends::{Held, IoError, Kind, wait_all};
 use kseg_log::directory::{CLUSTER_METADATA_TOPIC, LoadOptions};
 use kseg_log::internal::inspect::CopyManifest;
 use kseg_log::internal::own_files::UNFINISHED_COPY;
+use kseg_log::internal::store::is_closed_store;
 use kseg_log::{LogDir, LogDirOptions};
 use kseg_repair::Repair;
 use kseg_store::internal::{
-    ID_FILE, RESTORE_STAGING, Readers, TopicEntry, closed_store_files, create_marked, move_entry,
-    positions_file, topics_file, write_notice,
+    CONFIG_FILE, ID_FILE, RESTORE_STAGING, Readers, TopicEntry, closed_store_files, create_marked,
+    move_entry, positions_file, topics_file, write_notice,
 };
 use kseg_store::{Backend, Store};
 
@@ -246,7 +247,7 @@ impl Target {
         names.sync_dir(&self.dir)
     }
 
-    /// Makes a store's directory usable. Runs recovery unless there are `claims`.
+    /// Makes a store's directory usable. Opens it once if there are no `claims`, or if its settings lack a store's defaults.
     fn finish_store(
         &mut self,
         topics: &Topics,
@@ -254,11 +255,14 @@ impl Target {
         claims: Option<CopyManifest>,
     ) -> Result<()> {
         let topics_file = topics_file(topics);
-        let needs_recovery = claims.is_none();
 
         let mut files = Vec::from_iter(id.map(|id| (ID_FILE, format!("{id}\n").into_bytes())));
         if let Some(claims) = claims {
             files.extend(closed_store_files(claims, &topics_file)?);
+        }
+        if self.backend.names().stat(&self.dir.join(CONFIG_FILE)).map_err(Error::local)?.is_some() {
+            // The archive had the settings.
+            files.retain(|(name, _)| *name != CONFIG_FILE);
         }
         files.push((LogDir::TOPICS_FILE, topics_file));
         for (name, contents) in files {
@@ -266,9 +270,10 @@ impl Target {
         }
         self.lock = None;
 
-        if needs_recovery {
+        if !is_closed_store(&*self.backend, &self.dir) {
             // No maintenance must run, because retention could delete restored records before anyone has seen them.
-            let builder = Store::builder().maintenance_interval(std::time::Duration::MAX);
+            let builder = Store::builder().custom_backend(Arc::clone(&self.backend));
+            let builder = builder.maintenance_interval(std::time::Duration::MAX);
             builder.open(&self.dir)?.close()?;
         }
         Ok(())
