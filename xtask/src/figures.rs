@@ -60,7 +60,7 @@ const LOG_PARTS: &[Part] = &[
     ("apps", |f| {
         f.logs(
             "apps",
-            "--rows app-queue-1,app-queue-100,app-producers,app-tenants-500,app-script-1,app-script-500",
+            "--rows app-queue-1,app-queue-100,app-producers,app-tenants-500,app-script-1,app-script-60,app-script-500,app-script-wide",
         )
     }),
     ("partitions", |f| f.logs("partitions", "--seconds 3 --rows single-1,fan-out-500,threads-500,tasks-500")),

@@ -216,7 +216,7 @@ fn a_cap_with_room_does_not_make_retention_keep_less_than_its_limit() {
     let store = open(memory());
     let partition = first(&store, "queue", TopicConfig::new().retention_bytes(4000).max_bytes(35_000));
     for _ in 0..3 {
-        partition.append(Record::new(&[7; 4400])).unwrap().wait().unwrap();
+        partition.append(Record::new([7; 4400])).unwrap().wait().unwrap();
         partition.flush_to_segments().unwrap();
         store.run_maintenance().unwrap();
         assert_eq!(offsets(&partition), [partition.end_offset() - 1]);
