@@ -363,6 +363,9 @@ impl<'a> Copier<'a> {
                 copy.segments.iter().map(|(&base, segment)| (Offset::new(base), segment.size)),
             );
             claims.add(partition, span.start..span.end, &sizes);
+            for offsets in snapshot.accepted_losses(partition).iter() {
+                claims.add_loss(partition, offsets.clone());
+            }
             partitions.insert(name, copy);
         }
         let ends = print_offsets(ends);

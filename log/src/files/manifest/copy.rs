@@ -6,7 +6,7 @@ use std::path::Path;
 use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Offset, TopicPartition};
 
-use super::{Manifest, PartitionClaim, TopicClaim, codec};
+use super::{Change, Manifest, PartitionClaim, TopicClaim, codec};
 use crate::error::Result;
 use crate::files::config::hidden_encodings::marker_bytes;
 use crate::files::config::topics_file::Topics;
@@ -33,6 +33,11 @@ impl CopyManifest {
     /// Adds a partition, with the base offset and the size of each segment in order.
     pub fn add(&mut self, partition: &TopicPartition, offsets: Range<Offset>, segments: &[(Offset, u64)]) {
         self.0.partitions.insert(partition.clone(), PartitionClaim::of_files(offsets, segments));
+    }
+
+    /// Records that the source has accepted the loss of `offsets`.
+    pub fn add_loss(&mut self, partition: &TopicPartition, offsets: Range<Offset>) {
+        self.0.apply(Change::Accept(partition.clone(), offsets));
     }
 
     /// Adds the topics in `topics_file`, and returns the names and contents of the manifest and the file with its seal.

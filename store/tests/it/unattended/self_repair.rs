@@ -43,6 +43,21 @@ fn a_queue_loses_only_the_damaged_batch_and_keeps_the_report() {
 }
 
 #[test]
+fn a_backup_keeps_the_list_of_accepted_losses() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    flip(&disk, 5, VALUE);
+    let store = open_repairing(&disk);
+    assert_eq!(offsets(&first(&store, "jobs")), all_but(5..6));
+    store.run_maintenance().unwrap();
+
+    store.backup("/backup").unwrap();
+
+    let copy = builder(disk.clone()).open("/backup").unwrap();
+    assert_eq!(lost_offsets(&copy), [5]);
+    assert_eq!(offsets(&first(&copy, "jobs")), all_but(5..6));
+}
+
+#[test]
 fn a_batch_with_a_valid_checksum_is_restored() {
     for position in [0, 7, 8, MAGIC] {
         let disk = closed_store(TopicConfig::new(), |_| {});
