@@ -90,3 +90,21 @@ fn an_unused_topic_of_a_small_store_costs_no_sync() {
     // The close replaces a larger manifest instead of appending to it.
     assert_eq!(syncs(60), [2, 2, 8, 0, 3, 8]);
 }
+
+#[test]
+fn an_open_does_not_read_the_records_of_earlier_short_runs() {
+    simulation::run(0, || {
+        let spec = StoreBuilder::DEFAULT_BACKEND.parse().unwrap();
+        let disk = Arc::new(Metered::new(Arc::new(PowerLoss::imitating(spec, 0))));
+        let calls_after = |runs| {
+            for _ in 0..runs {
+                let store = open(&disk);
+                store.topic("t0").unwrap().append(Record::new([0; 2500])).unwrap().wait().unwrap();
+                store.close().unwrap();
+            }
+            Cost::measure(&disk, || open(&disk).close().unwrap()).get(Calls)
+        };
+
+        assert_eq!(calls_after(10), calls_after(10));
+    });
+}

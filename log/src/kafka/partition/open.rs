@@ -716,7 +716,9 @@ impl Loading<'_> {
         let log = self.log;
         let active = log.active()?;
         active.activate().map_err(|e| log.wrap(e))?;
-        if self.appended_part == Some(active.base_offset()) {
+        // Kafka counts from zero after each start, so the segment of a program that appends a few records in each run gets no entries.
+        let continues_interval = log.mode.is_only_copy() && active.size() > 0;
+        if continues_interval || self.appended_part == Some(active.base_offset()) {
             active.count_from_last_entry().map_err(|e| log.wrap(e))?;
         }
         let log_end = match (kind, known_end) {
