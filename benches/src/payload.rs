@@ -8,6 +8,9 @@ use crate::error::BenchError;
 /// The timestamp of the first record of every batch; each record is a millisecond younger than the one before it.
 pub(crate) const BASE_TIMESTAMP_MS: i64 = 1_700_000_000_000;
 
+/// The fewest bytes after which data repeats. It is a prime above the 128 KiB that btrfs and ZFS compress at a time.
+pub(crate) const INCOMPRESSIBLE_BYTES: usize = 262_147;
+
 /// Small, fast, seeded random numbers (Steele, Lea, Flood: SplitMix64). Not for secrets.
 #[derive(Clone, Debug)]
 pub(crate) struct Random {
@@ -92,6 +95,15 @@ pub(crate) fn records_for(batch_bytes: usize, value_len: usize) -> usize {
     // A record without key and headers: length, attributes, timestamp, offset, key, value length, header count.
     let record = value_len + 9;
     (batch_bytes.saturating_sub(kseg_format::BATCH_OVERHEAD) / record).max(1)
+}
+
+/// Returns the number of distinct batches that a writer repeats.
+///
+/// They exceed [`INCOMPRESSIBLE_BYTES`], but a batch stays as warm in the CPU cache as a request that was just received. The number is
+/// odd, so that the partitions of a writer that takes turns do not each get the same few.
+pub(crate) fn distinct_batches(batch_bytes: usize) -> usize {
+    let warm = ((1 << 20) / batch_bytes).clamp(2, 32);
+    warm.max(INCOMPRESSIBLE_BYTES / batch_bytes.max(kseg_format::BATCH_OVERHEAD)) | 1
 }
 
 /// Encodes one batch, uncompressed unless `codec` says otherwise: a record for each of `values`, offsets from 0.

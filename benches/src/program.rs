@@ -17,6 +17,7 @@ mod figures;
 mod html;
 mod interfaces;
 mod json_report;
+mod layer;
 mod markdown;
 mod measure;
 mod model;
@@ -108,7 +109,6 @@ fn run(args: &Args, arguments: &[OsString], custom: Vec<Arc<dyn Backend>>) -> Re
         }
         return Ok(ExitCode::SUCCESS);
     }
-    // Read first, because this run may overwrite the file.
     let baseline = args.baseline.as_deref().map(Run::load).transpose()?;
     let output = Output::check(args)?;
     terminal::reserve_stdout(output.prints_json);

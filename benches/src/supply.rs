@@ -16,7 +16,12 @@ pub(crate) struct Supply {
 impl Supply {
     /// Generates deterministic batches of about `batch_bytes` with values of `value_len` bytes.
     pub(crate) fn new(batch_bytes: usize, value_len: usize) -> Result<Supply, BenchError> {
-        let templates = payload::batches(batch_bytes as u64, 32, batch_bytes, value_len)?;
+        let templates = payload::batches(
+            batch_bytes as u64,
+            payload::distinct_batches(batch_bytes),
+            batch_bytes,
+            value_len,
+        )?;
         Ok(Supply { templates, next: 0, records: payload::records_for(batch_bytes, value_len) })
     }
 

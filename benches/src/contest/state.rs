@@ -24,6 +24,8 @@ pub(crate) struct Turns {
     /// The slices, round by round.
     pub(crate) slices: Vec<Slice>,
     pub(crate) samples: Recorder,
+    /// Whether it takes no part in later rounds.
+    pub(crate) is_retired: bool,
 }
 
 impl Turns {
@@ -88,7 +90,8 @@ impl Contest {
         go_on: GoOn<'_>,
     ) -> Result<(), BenchError> {
         let earlier = self.rounds;
-        let count = entrants.len();
+        let active = Vec::from_iter((0..entrants.len()).filter(|&index| !self.turns[index].is_retired));
+        let count = active.len();
         let fits = |round| round == 0 || deadline.allows(self.turn_time.get() * count as u32);
         let proceed = |done| earlier + done < total && fits(earlier + done);
         // The rotation of the order continues from the earlier rounds.
@@ -99,7 +102,7 @@ impl Contest {
         let mut round_start = Instant::now();
         let turn = |position: usize, _| {
             go_on()?;
-            let index = (position + shift) % count;
+            let index = active[(position + shift) % count];
             unfinished.push((index, entrants[index].work.windows(self.slice)?));
 
             if unfinished.len() == count {
@@ -113,6 +116,19 @@ impl Contest {
             Ok(())
         };
         rounds::paired(count, 0, proceed, turn).map(drop)
+    }
+
+    /// Leaves all candidates but those in `kept` out of later rounds, and releases their files.
+    ///
+    /// A candidate does not return, because its slices are paired with those of the others by their position.
+    pub(crate) fn keep_only(&mut self, entrants: &mut [Entrant], kept: &[usize]) -> Result<(), BenchError> {
+        for (index, (turns, entrant)) in self.turns.iter_mut().zip(entrants).enumerate() {
+            if !turns.is_retired && !kept.contains(&index) {
+                turns.is_retired = true;
+                entrant.work.finish()?;
+            }
+        }
+        Ok(())
     }
 
     /// Gives one candidate a turn outside the rounds.

@@ -11,7 +11,7 @@ use kseg_io_backends::internal::units::{parse_duration, parse_size};
 use crate::bench::check_rate;
 use crate::contest::Plan;
 use crate::program::Result;
-use crate::program::quantity::{Rate, count, mib_per_second, percent, rate, seconds, whole_rate};
+use crate::program::quantity::{Rate, RateList, count, mib_per_second, percent, rate, rate_list, seconds};
 use crate::workload::{SyncPolicy, Workload};
 
 const DEFAULT: Plan = Plan { rounds: 12, slice: Duration::from_millis(50) };
@@ -35,6 +35,7 @@ const EXAMPLES: &str = "Examples:
   kseg-bench --batch-size 4k --producers 32 --sync always
   kseg-bench --batch-size 100 --reads 80 --read-depth 16 --evict
   kseg-bench --partitions 200 --consumers 3
+  kseg-bench --store --record-size 1k --rate 2000 --sync always --partitions 24 --consumers 2 --catch-up
   kseg-bench --replay /var/lib/kafka/orders-0
   kseg-bench --soak 60s
   kseg-bench --design
@@ -46,7 +47,7 @@ Exit status: 0 on success, 1 if a scenario failed or none could run, 2 for bad f
 /// Compares the I/O backends of an append-only log on this machine and recommends one.
 ///
 /// Backends and bare system-call loops take turns in short slices. Speeds are compared round by round, and a backend is
-/// faster only if it gains at least 10 % and the interval excludes 1. A row gets more rounds until it is decided.
+/// faster only if it gains at least 10 % and the interval excludes 1. A backend gets more rounds until it is decided.
 #[derive(Debug, Parser)]
 #[command(name = "kseg-bench", version, after_help = EXAMPLES, args_override_self = true)]
 pub(crate) struct Args {
@@ -62,15 +63,16 @@ pub(crate) struct Args {
     /// Directory on the disk to measure [default: target if it exists, else the current directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Batches per second of a custom workload, such as 500 or 2k, or its bytes per second, such as 10MB/s. Its p99 latency is
-    /// then measured. With --scenarios, it sets the batches per second of those that have a fixed rate
+    /// Appends per second of a custom workload, such as 500 or 2k, or its bytes per second, such as 10MB/s. Its p99 latency is
+    /// then measured. An append is one record, unless --batch-size is given. With --scenarios, it sets the appends per second of
+    /// those that have a fixed rate
     #[arg(long, value_name = "RATE", value_parser = rate)]
     rate: Option<Rate>,
-    /// Comma-separated rates, in batches or bytes per second. Draws latency against load, and finds the highest rate that each
+    /// Comma-separated rates, in appends or bytes per second, each with its own unit. Draws latency against load, and finds the highest rate that each
     /// backend sustains. A custom workload then defaults to --sync always. Without one, a durable writer appends to a store
-    #[arg(long, value_name = "RATES", value_delimiter = ',', value_parser = whole_rate)]
+    #[arg(long, value_name = "RATES", value_parser = rate_list)]
     #[arg(allow_negative_numbers = true, conflicts_with_all = ["rate", "scenarios", "soak", "render"])]
-    pub(crate) rates: Vec<Rate>,
+    rates: Vec<RateList>,
     /// Show why Kafka's design is fast on this machine, in about a minute: sequential writes, the page cache, sendfile and
     /// a sparse index, each next to its alternative
     #[arg(long, conflicts_with_all = ["backends", "scenarios", "rate", "rates", "store", "soak", "render", "CustomWorkload"])]
@@ -79,7 +81,8 @@ pub(crate) struct Args {
     /// baseline, or about 40 % of what a store writes to this disk]
     #[arg(long, value_name = "RATE", value_parser = mib_per_second, conflicts_with = "render")]
     pub(crate) stream_rate: Option<f64>,
-    /// Append records through kseg-store instead of batches to kseg-log, with rolls and retention
+    /// Append records through kseg-store instead of batches to kseg-log, with rolls and retention. Without it, a
+    /// workload with --sync always also runs on a store with the default backend, to compare the two layers
     #[arg(long, conflicts_with = "render")]
     pub(crate) store: bool,
     /// List the scenarios and exit
@@ -122,7 +125,7 @@ pub(crate) struct Args {
     /// Print every figure and note, and not only one screen
     #[arg(long, short, help_heading = "Reports")]
     pub(crate) verbose: bool,
-    /// Show the changes since an earlier JSON report
+    /// Show the changes since an earlier JSON report. If that is this run's report.json, the run writes report.new.json instead
     #[arg(long, value_name = "FILE", help_heading = "Reports")]
     pub(crate) baseline: Option<PathBuf>,
     /// Show the project's development targets; they do not affect the exit status
@@ -145,7 +148,7 @@ struct CustomWorkload {
     /// Record size, such as 100, 4k or 1MiB; k and KiB are 1024, and kB is 1000 [default: 1k, or the batch size if smaller]
     #[arg(long, value_name = "SIZE", value_parser = parse_size::<usize>)]
     record_size: Option<usize>,
-    /// Batch size before compression [default: 16k, or the record size if larger]
+    /// Batch size before compression [default: one record with --rate or --rates; otherwise 16k, or the record size if larger]
     #[arg(long, value_name = "SIZE", value_parser = parse_size::<usize>)]
     batch_size: Option<usize>,
     /// Concurrent producers [default: 1]
@@ -154,10 +157,12 @@ struct CustomWorkload {
     /// Partitions [default: 1]
     #[arg(long, value_name = "COUNT", value_parser = count)]
     partitions: Option<usize>,
-    /// Consumers, up to 64. Each follows all partitions through a loopback socket. Not with --store or --reads
-    /// [default: 0]
+    /// Consumers, up to 64. Each follows all partitions, those of kseg-log through a loopback socket [default: 0]
     #[arg(long, value_name = "COUNT", value_parser = count, allow_negative_numbers = true)]
     consumers: Option<usize>,
+    /// Add a reader that keeps replaying a backlog of up to 48 MiB from the disk. Implies --store
+    #[arg(long)]
+    catch_up: bool,
     /// Compression: none, gzip, snappy, lz4 or zstd [default: none]
     #[arg(long)]
     codec: Option<Codec>,
@@ -231,6 +236,11 @@ impl Args {
         self.store || (!self.rates.is_empty() && self.custom.is_none())
     }
 
+    /// Returns the rates of `--rates`.
+    pub(crate) fn rates(&self) -> Vec<Rate> {
+        self.rates.iter().flat_map(|list| list.0.clone()).collect()
+    }
+
     /// Returns the batches per second of `--rate`.
     pub(crate) fn rate(&self) -> Result<Option<f64>> {
         self.rate.map(|rate| self.batches_per_second(rate)).transpose()
@@ -259,8 +269,9 @@ impl Args {
         let flags = self.custom.as_ref().or(defaults.as_ref())?;
 
         let mut workload = Workload::default();
-        workload.batch_bytes =
-            flags.batch_size.unwrap_or(workload.batch_bytes.max(flags.record_size.unwrap_or(0)));
+        let record_bytes = flags.record_size.unwrap_or(workload.record_bytes);
+        let batch_bytes = if has_own_rate { record_bytes } else { workload.batch_bytes.max(record_bytes) };
+        workload.batch_bytes = flags.batch_size.unwrap_or(batch_bytes);
         workload.record_bytes = flags.record_size.unwrap_or(workload.record_bytes.min(workload.batch_bytes));
         workload.producers = flags.producers.unwrap_or(workload.producers);
         workload.partitions = flags.partitions.unwrap_or(workload.partitions);
@@ -270,6 +281,8 @@ impl Args {
             flags.sync.unwrap_or(if sweeps_rates { SyncPolicy::EveryAppend } else { workload.sync });
         workload.read_percent = flags.reads.unwrap_or(workload.read_percent);
         workload.read_depth = flags.read_depth.unwrap_or(workload.read_depth);
+        workload.has_catch_up = flags.catch_up;
+        workload.wants_store = self.uses_store();
         workload.evicts = flags.evict;
         workload.replay.clone_from(&flags.replay);
         Some(workload)
@@ -303,6 +316,7 @@ mod tests {
         assert_eq!(sizes("--record-size=64k"), Some((65_536, 65_536)));
         assert_eq!(sizes("--batch-size=512"), Some((512, 512)));
         assert_eq!(sizes("--batch-size=4k"), Some((1024, 4096)));
-        assert_eq!(sizes("--rate=100"), Some((1024, 16_384)));
+        assert_eq!(sizes("--rate=100"), Some((1024, 1024)));
+        assert_eq!(sizes("--rates=100"), Some((1024, 1024)));
     }
 }

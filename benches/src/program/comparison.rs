@@ -3,6 +3,7 @@
 use crate::program::figures::{self, Figure};
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::preflight::ZEROED;
+use crate::program::rule::LARGE;
 use crate::program::summary::GROUPS;
 use crate::program::table::{Table, Tone};
 use crate::program::units::Unit;
@@ -100,10 +101,15 @@ fn has_bare_loop(run: &Run) -> bool {
 /// Explains the marks and the columns that the table has.
 fn legend(run: &Run) -> Vec<String> {
     let mut legend = Vec::new();
-    if let Some(row) = verdict::Ranking::all(run).first() {
-        let (incumbent, [gain, loss]) = (&row.incumbent().column, [Tone::Gain, Tone::Loss].map(Tone::sign));
+    let incumbent =
+        workloads(run).flat_map(Scenario::file_backends).min_by_key(|one| verdict::preference(run, one));
+    let has_sign = |row: &Scenario| row.backends().any(|one| verdict::tone(run, row, one).is_some());
+    let has_legend = !verdict::Ranking::all(run).is_empty() || workloads(run).any(has_sign);
+    if let Some(incumbent) = incumbent.filter(|_| has_legend) {
+        let [gain, loss, open] = [Tone::Gain, Tone::Loss, Tone::Open].map(Tone::sign);
         legend.push(format!(
-            "No mark: as fast as {incumbent}, or too noisy to tell. Marks: {loss} slower, {gain} faster"
+            "Against {}: {loss} slower, {gain} faster, {open} at least {LARGE}x apart but not decided, no sign: close or equal",
+            incumbent.column
         ));
     }
 

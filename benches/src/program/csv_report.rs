@@ -5,7 +5,9 @@ use serde::Serialize;
 use crate::program::Result;
 use crate::program::baseline::Changes;
 use crate::program::capacity::Capacity;
+use crate::program::layer::LayerAdvice;
 use crate::program::model::Run;
+use crate::program::recommendation::Recommendation;
 use crate::program::units::Unit;
 use crate::program::verdict::{self, RowResult};
 use crate::scenario::Category;
@@ -73,6 +75,10 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
                     "index_bytes_per_gib".into(),
                     candidate.details.index_bytes_per_gib.and_then(|bytes| Summary::of(&[bytes])),
                 ),
+                (
+                    "catch_up_bytes_per_second".into(),
+                    candidate.catch_up_rate().and_then(|rate| Summary::of(&[rate])),
+                ),
                 ("ring_share".into(), candidate.details.ring_share),
                 ("io_calls_per_gib".into(), candidate.details.io_calls_per_gib),
                 ("device_bytes_per_byte".into(), candidate.details.device_bytes_per_byte),
@@ -125,7 +131,7 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
         }
     }
 
-    for record in capacity(run) {
+    for record in capacity(run).into_iter().chain(advice(run)) {
         writer.serialize(record)?;
     }
     for line in &run.unavailable {
@@ -134,6 +140,26 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
         writer.serialize(Record { candidate: text(backend), status, ..Record::default() })?;
     }
     Ok(String::from_utf8(writer.into_inner()?)?)
+}
+
+/// Returns the advice of the other reports, with one sentence in the `verdict` of each record.
+fn advice(run: &Run) -> Vec<Record> {
+    let record = |metric: &str, backend: &str, sentence: &str| Record {
+        scenario: "recommendation".into(),
+        candidate: text(backend),
+        metric: metric.into(),
+        verdict: text(sentence),
+        ..Record::default()
+    };
+
+    let mut records = Vec::new();
+    if let Some(Recommendation { advice, answer, by_program, .. }) = Recommendation::of(run) {
+        records.push(record("answer", advice.backend, &answer));
+        records.extend(advice.evidence.iter().map(|sentence| record("evidence", "", sentence)));
+        records.extend(by_program.iter().map(|sentence| record("by_program", "", sentence)));
+    }
+    records.extend(LayerAdvice::of(run).map(|layer| record("layer", "", &layer.text)));
+    records
 }
 
 /// Returns the limits of each backend in a sweep of rates, and its share of each rate. An unknown value is empty.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::units::Unit;
 use crate::scenario::Category;
+use crate::workload::ON_A_STORE;
 
 /// The share of a slice for which the median append must wait before its backend counts as overloaded.
 const OVERLOAD_SHARE: f64 = 0.2;
@@ -27,7 +28,9 @@ pub(crate) fn of(run: &Run) -> Vec<String> {
     let rows = || run.measured().filter(|scenario| scenario.sweep.is_none());
     for name in run.selected_backends() {
         let lacks_it = |scenario: &&Scenario| {
-            scenario.category() != Category::Other && scenario.backends().all(|one| one.name != name)
+            scenario.category() != Category::Other
+                && scenario.name != ON_A_STORE
+                && scenario.backends().all(|one| one.name != name)
         };
         let titles = Vec::from_iter(rows().filter(lacks_it).map(Scenario::title));
         if !titles.is_empty() {
@@ -36,8 +39,7 @@ pub(crate) fn of(run: &Run) -> Vec<String> {
     }
 
     for scenario in rows().filter(|scenario| scenario.unit == Unit::Arrivals) {
-        let slice = scenario.plan.unwrap_or(run.plan).slice.as_secs_f64();
-        let overloaded = scenario.candidates().iter().filter(|one| is_overloaded(one, slice));
+        let overloaded = scenario.candidates().iter().filter(|one| is_overloaded(run, scenario, one));
         let names = Vec::from_iter(overloaded.map(|one| &*one.column));
         if !names.is_empty() {
             sentences.push(format!(
@@ -50,7 +52,10 @@ pub(crate) fn of(run: &Run) -> Vec<String> {
     sentences
 }
 
-fn is_overloaded(candidate: &Candidate, slice_seconds: f64) -> bool {
+/// Returns whether `candidate` has not kept up with the fixed rate of `scenario`.
+pub(crate) fn is_overloaded(run: &Run, scenario: &Scenario, candidate: &Candidate) -> bool {
+    let slice_seconds = scenario.plan.unwrap_or(run.plan).slice.as_secs_f64();
     let median = candidate.details.latency_percentiles_us.iter().find(|(percentile, _)| *percentile == 50.0);
-    median.is_some_and(|&(_, us)| us / 1e6 > OVERLOAD_SHARE * slice_seconds)
+    scenario.unit == Unit::Arrivals
+        && median.is_some_and(|&(_, us)| us / 1e6 > OVERLOAD_SHARE * slice_seconds)
 }

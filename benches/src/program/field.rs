@@ -29,11 +29,17 @@ pub(crate) struct Rounds {
 impl Rounds {
     pub(crate) fn estimate(&self, other: &Rounds) -> Estimate {
         let estimate = Estimate::paired(&self.speeds, &other.speeds);
-        // In the report of an earlier release, two figures can cover different rounds.
+        // A backend stops running once it is decided, so two figures can cover different rounds.
         if self.speeds.len() != other.speeds.len() {
             return estimate;
         }
         estimate.showing(self.shown_speed, other.shown_speed)
+    }
+
+    /// Returns whether the figures in the table differ by at least `factor`, in either direction.
+    pub(crate) fn differs_by(&self, other: &Rounds, factor: f64) -> bool {
+        let speeds = self.shown_speed.zip(other.shown_speed);
+        speeds.is_some_and(|(own, other)| own.max(other) >= factor * own.min(other))
     }
 
     /// Returns whether this backend has recurring stalls that `other` does not have.
@@ -140,9 +146,20 @@ impl Field<'_> {
         }
     }
 
-    /// Returns whether more rounds could show that one of `suspects` is slower than the incumbent.
-    pub(crate) fn may_lose(&self, suspects: &[usize]) -> bool {
-        suspects.iter().any(|&index| self.backends[self.incumbent].may_gain(self.backends[index]))
+    /// Returns those of `suspects` that more rounds could show to be slower than the incumbent.
+    pub(crate) fn may_lose(&self, suspects: &[usize]) -> Vec<usize> {
+        self.select(|index| {
+            suspects.contains(&index) && self.backends[self.incumbent].may_gain(self.backends[index])
+        })
+    }
+
+    /// Returns the backends that are not decided, although their figures differ from the incumbent's by `factor`.
+    pub(crate) fn open_by(&self, factor: f64) -> Vec<usize> {
+        let incumbent = self.backends[self.incumbent];
+        self.select(|index| {
+            let backend = self.backends[index];
+            backend.standing(incumbent) == Standing::Undecided && backend.differs_by(incumbent, factor)
+        })
     }
 }
 

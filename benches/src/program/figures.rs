@@ -40,9 +40,10 @@ pub(crate) const CPU: [Figure; 2] = [
 ];
 
 /// The figures of consumers and other reads.
-pub(crate) const READS: [Figure; 11] = [
+pub(crate) const READS: [Figure; 12] = [
     ("delay p50", |_, one| latency(&one.details.delivery_percentiles_us, 50.0)),
     ("delay p99", |_, one| latency(&one.details.delivery_percentiles_us, 99.0)),
+    ("catch-up reader", |_, one| Some(Unit::Bytes.format(one.catch_up_rate()?))),
     ("read from disk", |_, one| Some(percent(one.details.device_reads_per_byte?.median))),
     ("lagging consumer", |_, one| {
         Some(Unit::Records.format(one.median(|s| Some(s.lagging_consumer?.records_per_second))?))

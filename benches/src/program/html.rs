@@ -5,8 +5,9 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use crate::program::baseline::Changes;
 use crate::program::comparison::{self, Lines};
 use crate::program::field::Decision;
+use crate::program::layer::LayerAdvice;
 use crate::program::model::{Axis, Candidate, Run, Scenario};
-use crate::program::recommendation::Recommendation;
+use crate::program::recommendation::{Recommendation, Status};
 use crate::program::table::{Row, Table, Tone};
 use crate::program::units::{self, Unit};
 use crate::program::verdict::{self, Ranking};
@@ -36,6 +37,7 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
                     @if let Some(reason) = &scenario.skipped { p.muted { (scenario.name) " was skipped: " (reason) } }
                 }
                 (answer(run)?)
+                @if let Some(layer) = LayerAdvice::of(run) { p.card { (layer.text) } }
                 @for figures in comparison::tables(run, Lines::Speed, usize::MAX) {
                     h2 { "All backends" }
                     div.card.comparison {
@@ -75,7 +77,8 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
 
 /// Returns the recommendation next to the chart of the first ranked row.
 fn answer(run: &Run) -> Result<Markup> {
-    let Some(Recommendation { advice, answer, code, by_program, .. }) = Recommendation::of(run) else {
+    let Some(Recommendation { advice, answer, status, code, by_program, .. }) = Recommendation::of(run)
+    else {
         return Ok(html! {});
     };
     let first = Ranking::all(run)[0].scenario;
@@ -84,7 +87,7 @@ fn answer(run: &Run) -> Result<Markup> {
         div.card.answer {
             div {
                 h3 { "Recommendation for " (advice.workload) }
-                p.choice { (answer) }
+                p.choice.decided[status == Status::Decided] { (answer) }
                 @for line in &advice.evidence { p { (line) } }
                 pre { code { (code) } }
             }
@@ -181,6 +184,7 @@ pub(crate) fn table(table: &Table) -> Markup {
         table.tones.get(&(row, column)).map(|tone| match tone {
             Tone::Gain => "gain",
             Tone::Loss => "loss",
+            Tone::Open => "open",
         })
     };
     html! {

@@ -10,6 +10,7 @@ use crate::program::baseline::Changes;
 use crate::program::capacity::Capacity;
 use crate::program::field::Decision;
 use crate::program::interfaces::{self, Effect};
+use crate::program::layer::LayerAdvice;
 use crate::program::model::Run;
 use crate::program::recommendation::{Advice, Recommendation};
 use crate::program::verdict::{self, Ranking, RowResult};
@@ -24,6 +25,8 @@ struct Document<'a> {
     decisions: BTreeMap<&'a str, RowDecision<'a>>,
     recommendation: Option<&'a Recommendation<'a>>,
     recommendations: &'a [Advice<'a>],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    layer: Option<LayerAdvice>,
     interfaces: Vec<Effect<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     capacity: Option<Capacity<'a>>,
@@ -62,6 +65,7 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
         decisions: rankings.iter().map(|row| (&*row.scenario.name, RowDecision::of(run, row))).collect(),
         recommendation: recommendation.as_ref(),
         recommendations: recommendation.as_ref().map_or(&[], |one| &one.by_workload),
+        layer: LayerAdvice::of(run),
         interfaces: interfaces::effects(run, usize::MAX),
         capacity: Capacity::of(run),
         baseline: changes.or_else(|| run.baseline.clone()),

@@ -2,6 +2,7 @@
 
 use crate::program::args::PATH_FLAGS;
 use crate::program::comparison::{self, Lines};
+use crate::program::layer::LayerAdvice;
 use crate::program::model::Run;
 use crate::program::recommendation::Recommendation;
 use crate::program::table::{Row, Table};
@@ -21,6 +22,7 @@ pub(crate) fn render(run: &Run) -> String {
         text += &format!("\nFor {}, **{}**.\n\n", advice.workload, escape(&answer));
         text.extend(advice.evidence.iter().chain(&by_program).map(|line| format!("- {}\n", escape(line))));
     }
+    text.extend(LayerAdvice::of(run).map(|layer| format!("\n{}\n", escape(&layer.text))));
     for figures in comparison::tables(run, Lines::Speed, usize::MAX) {
         text += &format!("\n{}", table(&figures));
     }

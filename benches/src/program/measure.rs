@@ -20,7 +20,7 @@ use crate::program::signals::Stop;
 use crate::program::trade_offs::Properties;
 use crate::program::{Result, preflight, selection, stream_rate, terminal};
 use crate::scenario::Scenario;
-use crate::workload::SyncPolicy;
+use crate::workload::{ON_A_STORE, SyncPolicy};
 
 /// The share of a time limit that is planned for measuring. The rest is for a late round, the clean-up and the reports.
 const MEASURING_SHARE: f64 = 0.97;
@@ -83,10 +83,12 @@ pub(crate) fn run(
     for name in in_memory.iter().filter(|name| preflight::is_custom(name)) {
         terminal::print(&format!("no files    {name}: it is not ranked, and runs in no durable scenario\n"))?;
     }
-    if let [only] = &scenarios[..] {
+    if let [only, others @ ..] = &scenarios[..]
+        && others.iter().all(|other| other.name == ON_A_STORE)
+    {
         terminal::print(&format!("workload    {}\n", only.describe(&bench)))?;
     }
-    if let Some(lowest) = scenarios.first().filter(|_| args.rates.len() > 1) {
+    if let Some(lowest) = scenarios.first().filter(|_| args.rates().len() > 1) {
         terminal::print(&format!("lowest rate {}\n", lowest.describe(&bench)))?;
     }
     if let Some(reason) = stream {
@@ -128,7 +130,7 @@ pub(crate) fn run(
         interrupted: false,
         soak: args.soak.is_some(),
         evicts: args.workload().is_some_and(|workload| workload.evicts),
-        shares_syncs: is_durable && (rate.is_some() || !args.rates.is_empty()),
+        shares_syncs: is_durable && (rate.is_some() || !args.rates().is_empty()),
         store_default: Some(preflight::store_default()?.to_string()),
         baseline: None,
         shows_targets: false,

@@ -20,9 +20,10 @@ use crate::program::Result;
 use crate::program::trade_offs::Properties;
 use crate::scenario::Category;
 use crate::stats::{Interval, Summary};
+use crate::workload::ON_A_STORE;
 
 /// The version of the measuring method. Increase it when figures stop being comparable with earlier ones.
-pub(crate) const METHOD: u32 = 7;
+pub(crate) const METHOD: u32 = 8;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Run {
@@ -270,13 +271,17 @@ impl Scenario {
 
     /// Returns whether the user described the workload.
     pub(crate) fn is_custom(&self) -> bool {
-        matches!(&*self.name, "custom" | "replay")
+        matches!(&*self.name, "custom" | "replay" | ON_A_STORE)
     }
 
     /// Returns whether the CPU time is shown per operation, and not per GiB.
     pub(crate) fn counts_operations(&self) -> bool {
         self.unit != Unit::Bytes
-            && self.backends().all(|one| one.neighbour_share().is_none() && one.cpu_per_operation().is_some())
+            && self.backends().all(|one| {
+                one.neighbour_share().is_none()
+                    && one.catch_up_rate().is_none()
+                    && one.cpu_per_operation().is_some()
+            })
     }
 
     /// Returns the microseconds of CPU time per operation, if the scenario counts those.

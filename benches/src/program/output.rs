@@ -16,6 +16,8 @@ use crate::program::{
 type Format = (&'static str, fn(&Run, Option<&Changes>) -> Result<String>);
 
 const JSON: Format = ("report.json", json_report::render);
+/// Takes the place of [`JSON`] if that file is the baseline.
+const NEW_JSON: Format = ("report.new.json", json_report::render);
 const CSV: Format = ("report.csv", csv_report::render);
 const HTML: Format = ("report.html", html::render);
 const FIGURES: Format = ("figures.md", |run, _| Ok(markdown::render(run)));
@@ -36,15 +38,29 @@ impl Output {
     /// Verifies that every destination is writable, without changing any.
     pub(crate) fn check(args: &Args) -> Result<Output> {
         let dir = args.out.clone().unwrap_or_else(default_dir);
+        let is_baseline = |path: &Path| args.baseline.as_deref().is_some_and(|old| is_same_file(old, path));
         let mut formats: &[Format] = if args.render.is_some() {
             &[CSV, HTML, FIGURES, CHART, LATENCY, DESIGN, LOAD]
+        } else if is_baseline(&dir.join(JSON.0)) {
+            &[NEW_JSON, CSV, HTML]
         } else {
             &[JSON, CSV, HTML]
         };
         let prints_json = args.json.as_deref().is_some_and(is_stdout);
         let json = args.json.clone().filter(|_| !prints_json);
-        if let Some(path) = &json {
-            check_file(path).map_err(failed(path))?;
+
+        let mut paths = formats.iter().map(|(name, _)| dir.join(name)).chain(json.clone());
+        if let Some(path) = paths.find(|path| is_baseline(path)) {
+            let path = path.display();
+            return Err(
+                format!("the run would overwrite its baseline {path}; use another --json or --out").into()
+            );
+        }
+
+        match json.as_deref().map(|path| (path, folder_of(path))) {
+            Some((path, folder)) if folder.is_dir() => check_file(path).map_err(failed(path))?,
+            Some((_, folder)) => check_dir(folder, &[])?,
+            None => {}
         }
         match check_dir(&dir, formats) {
             // Measuring another disk from a read-only working directory is valid.
@@ -69,6 +85,7 @@ impl Output {
     pub(crate) fn write(&self, run: &Run, changes: Option<&Changes>) -> Result<Vec<PathBuf>> {
         let mut written = Vec::new();
         if let Some(path) = &self.json {
+            fs::create_dir_all(folder_of(path)).map_err(failed(path))?;
             // Written in place, because it may be a pipe or a device.
             fs::write(path, json_report::render(run, changes)?).map_err(failed(path))?;
             written.push(path.clone());
@@ -103,10 +120,30 @@ impl Output {
 
 /// Returns whether `path` is `-` or another name of standard output, such as `/dev/stdout`.
 fn is_stdout(path: &Path) -> bool {
-    let id = |stat: rustix::fs::Stat| (stat.st_dev, stat.st_ino);
-    let stdout = rustix::fs::fstat(io::stdout()).map(id);
-    let is_same_file = stdout.is_ok() && stdout == rustix::fs::stat(path).map(id);
-    path == Path::new("-") || (is_same_file && path != Path::new("/dev/null"))
+    let is_its_file = file_id(path).is_some_and(|own| rustix::fs::fstat(io::stdout()).map(id) == Ok(own));
+    path == Path::new("-") || (is_its_file && path != Path::new("/dev/null"))
+}
+
+/// Returns whether `path` is the file of `baseline`, which is standard input if it is `-`.
+fn is_same_file(baseline: &Path, path: &Path) -> bool {
+    let read = if baseline == Path::new("-") {
+        rustix::fs::fstat(io::stdin()).ok().map(id)
+    } else {
+        file_id(baseline)
+    };
+    read.is_some() && read == file_id(path)
+}
+
+fn file_id(path: &Path) -> Option<(u64, u64)> {
+    rustix::fs::stat(path).ok().map(id)
+}
+
+fn id(stat: rustix::fs::Stat) -> (u64, u64) {
+    (stat.st_dev, stat.st_ino)
+}
+
+fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 fn check_dir(dir: &Path, formats: &[Format]) -> Result<()> {

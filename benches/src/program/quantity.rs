@@ -37,7 +37,42 @@ pub(crate) fn rate(text: &str) -> Result<Rate, &'static str> {
     batches.filter(|&count| check_rate(count).is_ok()).map(Rate::Batches).ok_or(RATE_EXAMPLES)
 }
 
-pub(crate) fn whole_rate(text: &str) -> Result<Rate, &'static str> {
+/// The value of one `--rates`.
+#[derive(Clone, Debug)]
+pub(crate) struct RateList(pub(crate) Vec<Rate>);
+
+/// Parses comma-separated rates. Refuses a list that could also have separators of thousands, or one unit for all.
+pub(crate) fn rate_list(text: &str) -> Result<RateList, String> {
+    let items = Vec::from_iter(text.split(',').map(str::trim));
+    let rates = items.iter().map(|item| whole_rate(item)).collect::<Result<Vec<_>, _>>()?;
+
+    let is_bare = |item: &str| item.bytes().all(|byte| byte.is_ascii_digit());
+    let digits = |item: &str| item.bytes().take_while(u8::is_ascii_digit).count();
+    let number = |item: &str| item[..digits(item)].parse::<u64>().ok();
+    let is_series = items.len() > 2 && items.is_sorted_by_key(|item| (!is_bare(item), number(item)));
+
+    for (before, after) in items.iter().zip(&items[1..]).filter(|(before, _)| is_bare(before)) {
+        let is_grouped = before.len() == 1 || (before.len() == 2 && !is_series) || after.starts_with('0');
+        if digits(after) == 3 && is_grouped {
+            return Err(format!(
+                "{before},{after} could be one rate or two; write {before}{after}, or {before}/s,{after}"
+            ));
+        }
+    }
+
+    let last = items[items.len() - 1];
+    let counts_bytes = matches!(rates.last(), Some(Rate::Bytes(_)));
+    let counts_thousands = last.trim_end_matches("/s").ends_with(['k', 'K']);
+    let could_share_unit = |item: &str| counts_bytes || (counts_thousands && number(item) < number(last));
+    if let Some(item) = items.iter().find(|item| is_bare(item) && could_share_unit(item)) {
+        return Err(format!(
+            "the unit of {last} does not apply to {item}; give each rate its unit, or write {item}/s for appends per second"
+        ));
+    }
+    Ok(RateList(rates))
+}
+
+fn whole_rate(text: &str) -> Result<Rate, &'static str> {
     match rate(text)? {
         Rate::Batches(count) if count.fract() != 0.0 => {
             Err("use whole batches per second, such as 500 or 2k")
@@ -80,6 +115,21 @@ mod tests {
         assert_eq!(mib_per_second("50MB/s"), Ok(50e6 / MIB));
         for text in ["", "0", "1.000", "80Mb/s", "NaN"] {
             assert!(mib_per_second(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_list_of_rates_has_only_one_reading() {
+        for text in
+            ["500,1000,2000", "50,100,200", "100,500", "500,1k,2k", "1/s,500", "10MB/s,20MB/s", "10/s,1MB/s"]
+        {
+            assert_eq!(rate_list(text).unwrap().0.len(), text.split(',').count(), "{text}");
+        }
+        for text in ["1,500", "12,500", "1,500,2,500", "500,12,500", "100,050", "1,500kB/s"] {
+            assert!(rate_list(text).unwrap_err().contains("could be one rate or two"), "{text}");
+        }
+        for text in ["10,20,50MB/s", "1,2,5k", "900,2MB/s"] {
+            assert!(rate_list(text).unwrap_err().contains("give each rate its unit"), "{text}");
         }
     }
 

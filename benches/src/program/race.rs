@@ -1,17 +1,16 @@
 //! Divides the time of a run among its rows and their candidates.
 //!
-//! 1. `mixed`, `broker` and `steady-writer`, which decide the recommendation, get their first rounds. A slow disk thus skips only other rows.
-//! 2. Each other row runs until it is decided or has used its share of the time.
+//! 1. With a time limit, the rows run from the cheapest to the longest, because the removal of large files disturbs later slices. Each has a share of the
+//!    remaining time, so a slow disk shortens the long rows and skips none.
+//! 2. After the first rounds of a row, only the incumbent and the backends that are still open run again. Those with a large
+//!    difference can use twice the row's share.
 //! 3. A backend that has stalled in its only run of `steady-writer` gets a second one.
-//! 4. `mixed` and `broker` get the time that is left.
-//!
-//! Otherwise, every candidate of a row runs in all its rounds, so that the figures in a row can be compared.
+//! 4. The open backends of `mixed` and `broker`, which decide the recommendation, get the time that is left.
 
 use std::time::Duration;
 
 use crate::bench::Bench;
 use crate::contest::{Deadline, Plan};
-use crate::program::field::Decision;
 use crate::program::model::{Run, Sweep};
 use crate::program::progress::Progress;
 use crate::program::rule::{LOOKS, MIN_ROUNDS};
@@ -20,10 +19,16 @@ use crate::program::verdict::{RANKED, Ranking};
 use crate::program::{Result, recommendation, stalls};
 use crate::scenario::{Category, Scenario};
 
-/// The later rounds of the deciding rows count as this many rows when the time is divided.
-const DECIDING_WEIGHT: usize = 4;
-/// The part of its share that another row can add if its planned rounds do not decide it.
-const LATER_SHARE: f64 = 0.6;
+/// The weight of the later rounds of the deciding rows. A cheap row has 1.
+const DECIDING_WEIGHT: f64 = 2.0;
+/// The factor by which a row may exceed its share for its first rounds, or for a large difference.
+const OVERRUN: f64 = 2.0;
+/// The ratio from which an open difference counts as large. It is below the ratio that gets a sign, which the next run could show.
+const WORTH_DECIDING: f64 = 1.3;
+/// The part of a single turn's time that its slice takes. The rest creates, verifies and removes its files.
+const SINGLE_TURN_SHARE: f64 = 0.8;
+/// The shortest slice of a single turn. Stalls are found in its steps.
+const SINGLE_TURN_MIN: Duration = Duration::from_secs(1);
 /// The share of the remaining time in which stalls can be repeated.
 const REPEAT_SHARE: f64 = 0.7;
 /// The share of the remaining time that `mixed` leaves to `broker`.
@@ -40,6 +45,17 @@ impl Entry {
     fn is_deciding(&self) -> bool {
         self.sweep.is_none() && matches!(self.scenario.category(), Category::Mixed | Category::Broker)
     }
+
+    /// Returns the usual duration of the row, relative to that of a cheap one.
+    fn weight(&self) -> f64 {
+        match self.scenario.category() {
+            _ if self.scenario.has_single_turn => 5.5,
+            Category::Broker => 3.0,
+            Category::Mixed => 2.5,
+            Category::Sustained | Category::Concurrent => 1.5,
+            _ => 1.0,
+        }
+    }
 }
 
 pub(crate) struct Race<'a> {
@@ -54,15 +70,17 @@ pub(crate) struct Race<'a> {
 impl Race<'_> {
     /// Runs the scenarios until a signal arrives or the output is closed. Returns their trials in the order of `entries`.
     pub(crate) fn run<'e>(mut self, entries: &'e [Entry]) -> Result<Vec<Trial<'e>>> {
-        let (deciding, mut others): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| entry.is_deciding());
-        others.sort_by_key(|entry| !entry.scenario.has_single_turn);
+        let mut order = Vec::from_iter(entries);
+        if self.bench.deadline.is_set() {
+            order.sort_by(|a, b| a.weight().total_cmp(&b.weight()));
+        }
+        let reserved = if entries.iter().any(Entry::is_deciding) { DECIDING_WEIGHT } else { 0.0 };
         let mut trials = Vec::new();
         let mut is_printed = true;
 
-        for entry in deciding.iter().chain(&others) {
-            let reserved = if deciding.is_empty() { 0 } else { DECIDING_WEIGHT };
-            let share = 1.0 / (entries.len() - trials.len() + reserved) as f64;
-            let trial = self.run_row(entry, share)?;
+        for (position, entry) in order.iter().enumerate() {
+            let remaining: f64 = order[position..].iter().map(|entry| entry.weight()).sum();
+            let trial = self.run_row(entry, entry.weight() / (remaining + reserved))?;
             is_printed = self.progress.finish_scenario(&trial).is_ok();
             trials.push(trial);
 
@@ -73,7 +91,8 @@ impl Race<'_> {
 
         if is_printed && !self.bench.is_stopped() && self.extra_time.is_some() {
             self.repeat_stalls(&mut trials)?;
-            self.run_deciding(&mut trials[..deciding.len()])?;
+            let deciding = trials.iter_mut().zip(&order).filter(|(_, entry)| entry.is_deciding());
+            self.run_deciding(deciding.map(|(trial, _)| trial).collect())?;
         }
         trials.iter_mut().for_each(Trial::end);
         trials
@@ -87,25 +106,42 @@ impl Race<'_> {
             && is_ranked
             && entry.sweep.is_none()
             && !entry.scenario.has_single_turn;
-        let own_deadline = self.bench.deadline.share(share);
+        let plan = self.fitted_plan(entry, share);
+        let budget = Budget::of(self.bench.deadline, share);
 
         self.progress.start_scenario(entry);
-        let mut trial = Trial::start(self.bench, &entry.scenario, entry.plan, entry.sweep);
-        self.progress.expect_slices(trial.candidates() * entry.plan.rounds);
+        let mut trial = Trial::start(self.bench, &entry.scenario, plan, entry.sweep);
+        self.progress.expect_slices(trial.candidates() * plan.rounds);
 
-        let required = if is_adaptive { entry.plan.rounds.min(MIN_ROUNDS) } else { entry.plan.rounds };
-        self.measure(&mut trial, required, self.bench.rounds_deadline());
-        self.measure(&mut trial, entry.plan.rounds, own_deadline);
+        if is_adaptive && self.bench.deadline.is_set() {
+            let deadline = budget.extended.reserving(self.bench.clean_up_time);
+            self.measure(&mut trial, plan.rounds.min(MIN_ROUNDS), deadline);
+        } else {
+            self.measure(&mut trial, plan.rounds, self.bench.rounds_deadline());
+        }
 
         if entry.is_deciding() || entry.scenario.has_single_turn {
             trial.pause();
             return Ok(trial);
         }
         if is_adaptive {
-            self.settle(&mut trial, self.spare_time().share(share * LATER_SHARE), &[])?;
+            let budget =
+                if self.bench.deadline.is_set() { budget } else { Budget::of(self.spare_time(), share) };
+            self.settle(&mut trial, budget, &[])?;
         }
         trial.end();
         Ok(trial)
+    }
+
+    /// Returns the plan of `entry`. A single turn is shortened, so that all candidates fit in their `share` of the time.
+    fn fitted_plan(&self, entry: &Entry, share: f64) -> Plan {
+        let remaining = self.bench.deadline.remaining();
+        let Some(remaining) = remaining.filter(|_| entry.scenario.has_single_turn) else { return entry.plan };
+
+        let turns = (self.bench.backends().len() + 1) * entry.plan.rounds;
+        let slice = remaining.mul_f64(share * SINGLE_TURN_SHARE / turns as f64).max(SINGLE_TURN_MIN);
+        // Whole seconds give most runs on one disk the same slices.
+        Plan { slice: entry.plan.slice.min(Duration::from_secs(slice.as_secs())), ..entry.plan }
     }
 
     /// Gives a second turn to the backends that have stalled in their only one. Those that could be advised go first.
@@ -131,20 +167,20 @@ impl Race<'_> {
         Ok(())
     }
 
-    fn run_deciding(&self, trials: &mut [Trial<'_>]) -> Result<()> {
+    fn run_deciding(&self, mut trials: Vec<&mut Trial<'_>>) -> Result<()> {
         trials.sort_by_key(|trial| trial.scenario.category() != Category::Mixed);
         let end = self.spare_time();
         let count = trials.len();
-        let earlier = Vec::from_iter(trials.iter().map(Trial::rounds));
+        let earlier = Vec::from_iter(trials.iter().map(|trial| trial.rounds()));
 
         // The second pass uses the time that `broker` has not needed.
         for _ in 0..2 {
             let mut challengers = Vec::new();
             for (index, trial) in trials.iter_mut().enumerate() {
                 let deadline = if index + 1 < count { end.share(1.0 - BROKER_SHARE) } else { end };
-                self.settle(trial, deadline, &challengers)?;
+                self.settle(trial, Budget { usual: deadline, extended: end }, &challengers)?;
 
-                let run = to_run(self.header, std::slice::from_ref(trial))?;
+                let run = to_run(self.header, std::slice::from_ref(*trial))?;
                 let winners = recommendation::challengers(&Ranking::all(&run));
                 challengers = winners.iter().map(|winner| winner.label.clone()).collect();
             }
@@ -168,14 +204,26 @@ impl Race<'_> {
         Deadline::after(self.extra_time.unwrap_or_default())
     }
 
-    /// Adds rounds until the row is decided. If `mixed` has `challengers`, the question is whether they lose here.
-    fn settle(&self, trial: &mut Trial<'_>, deadline: Deadline, challengers: &[String]) -> Result<()> {
+    /// Adds rounds for the open backends. If `mixed` has `challengers`, the question is whether they lose here.
+    fn settle(&self, trial: &mut Trial<'_>, budget: Budget, challengers: &[String]) -> Result<()> {
         while let Some(look) = LOOKS.into_iter().find(|&look| look > trial.rounds()) {
             let run = to_run(self.header, std::slice::from_ref(trial))?;
-            if !is_open(&run, challengers) {
+            let Some(Open { incumbent, mut all, mut large }) = Open::in_only_row(&run, challengers) else {
+                break;
+            };
+            all.retain(|&index| trial.is_running(index));
+            large.retain(|&index| trial.is_running(index));
+
+            let has_time_for_all =
+                large.is_empty() || budget.usual.allows(trial.time_until(look, all.len() + 1));
+            let (mut kept, deadline) =
+                if has_time_for_all { (all, budget.usual) } else { (large, budget.extended) };
+            if kept.is_empty() || !deadline.allows(trial.time_until(trial.rounds() + 1, kept.len() + 1)) {
                 break;
             }
 
+            kept.push(incumbent);
+            trial.keep_only(&kept);
             self.measure(trial, look, deadline);
             if trial.rounds() < look {
                 break;
@@ -190,12 +238,49 @@ impl Race<'_> {
     }
 }
 
-/// Returns whether the only row of `run` needs more rounds.
-fn is_open(run: &Run, challengers: &[String]) -> bool {
-    let Some(Ranking { backends, field, .. }) = Ranking::all(run).pop() else { return false };
-    let suspects =
-        Vec::from_iter((0..backends.len()).filter(|&index| challengers.contains(&backends[index].label)));
-    if suspects.is_empty() { field.decision() == Decision::Undecided } else { field.may_lose(&suspects) }
+/// The deadlines of a row.
+#[derive(Clone, Copy)]
+struct Budget {
+    usual: Deadline,
+    /// The deadline for the first rounds, and for large differences.
+    extended: Deadline,
+}
+
+impl Budget {
+    fn of(end: Deadline, share: f64) -> Budget {
+        Budget { usual: end.share(share), extended: end.share((share * OVERRUN).min(1.0)) }
+    }
+}
+
+/// The backends of a row that need more rounds, by their indexes among its candidates.
+struct Open {
+    incumbent: usize,
+    all: Vec<usize>,
+    /// Those of them whose figure is far from the incumbent's.
+    large: Vec<usize>,
+}
+
+impl Open {
+    fn in_only_row(run: &Run, challengers: &[String]) -> Option<Open> {
+        let Ranking { scenario, backends, field } = Ranking::all(run).pop()?;
+        let suspects =
+            Vec::from_iter((0..backends.len()).filter(|&index| challengers.contains(&backends[index].label)));
+
+        let large = field.open_by(WORTH_DECIDING);
+        let mut all = if suspects.is_empty() { field.contenders() } else { field.may_lose(&suspects) };
+        all.retain(|index| !large.contains(index));
+        all.extend(&large);
+
+        let position = |index: usize| {
+            let position = scenario.candidates().iter().position(|one| one.label == backends[index].label);
+            position.expect("a backend is a candidate")
+        };
+        Some(Open {
+            incumbent: position(field.incumbent),
+            all: all.into_iter().map(position).collect(),
+            large: large.into_iter().map(position).collect(),
+        })
+    }
 }
 
 /// Completes a report with its scenarios.

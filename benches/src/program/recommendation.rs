@@ -13,11 +13,12 @@ use std::cmp::Reverse;
 
 use serde::Serialize;
 
+use crate::program::field::Decision;
 use crate::program::model::{Candidate, Run};
 use crate::program::preflight::is_custom;
 use crate::program::rule::Standing;
-use crate::program::stalls;
 use crate::program::verdict::{RANKED, Ranking, complexity};
+use crate::program::{deviations, stalls};
 use crate::scenario::Category;
 
 /// The backend to use for a kind of workload.
@@ -29,12 +30,24 @@ pub(crate) struct Advice<'a> {
     pub(crate) evidence: Vec<String>,
 }
 
+/// How much a run knows about its deciding rows.
+#[derive(Clone, Copy, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Status {
+    Decided,
+    /// Another backend could still be faster than the advised one, which is the incumbent.
+    Undecided,
+    /// No backend has kept up with the planned load.
+    Overloaded,
+}
+
 #[derive(Serialize)]
 pub(crate) struct Recommendation<'a> {
     #[serde(flatten)]
     pub(crate) advice: Advice<'a>,
     /// The advice in a few words, such as `keep the default`.
     pub(crate) answer: String,
+    pub(crate) status: Status,
     /// The Rust expression that selects the backend.
     pub(crate) code: String,
     exceptions: Vec<String>,
@@ -72,10 +85,15 @@ impl<'a> Recommendation<'a> {
             _ if first.uses_store() => "the measured workloads",
             _ => "the measured workloads on kseg-log",
         };
-        let answer = match (run.is_store_default(&backend.name), choice.replaces_default()) {
-            (true, _) => "keep the default".to_owned(),
-            (_, true) => format!("change from the default to {}", backend.column),
-            _ => format!("use {}", backend.column),
+        let status = choice.status();
+        let answer = match status {
+            Status::Overloaded => "none, because no backend kept up with the load".to_owned(),
+            Status::Undecided => format!("not decided between {}", choice.still_open()),
+            Status::Decided if run.is_store_default(&backend.name) => "keep the default".to_owned(),
+            Status::Decided if choice.replaces_default() => {
+                format!("change from the default to {}", backend.column)
+            }
+            Status::Decided => format!("use {}", backend.column),
         };
 
         let rows = Vec::from_iter(choice.picks.iter().map(|pick| &pick.row));
@@ -86,6 +104,7 @@ impl<'a> Recommendation<'a> {
 
         Some(Recommendation {
             answer,
+            status,
             code: code(&backend.name, first.uses_store()),
             exceptions: choice.exceptions(),
             by_program: choice.by_program(),
@@ -107,12 +126,47 @@ impl<'a> Choice<'a> {
         let incumbent = deciding[0].incumbent();
         let mut choice = Choice { run, backend: incumbent, deciding, guards, picks: Vec::new() };
         let mut eligible = challengers(&choice.deciding);
-        eligible.retain(|backend| !is_ruled_out(run, backend) && choice.lost_row(backend).is_none());
+        eligible.retain(|backend| !stalls::recur(run, backend) && choice.lost_row(backend).is_none());
         let leads = |one: &Candidate| choice.deciding.iter().filter(|row| row.is_led_by(one)).count();
         choice.backend = eligible.into_iter().min_by_key(|one| Reverse(leads(one))).unwrap_or(incumbent);
 
         choice.picks = Ranking::all(run).into_iter().map(|row| choice.pick(row)).collect();
         Some(choice)
+    }
+
+    fn status(&self) -> Status {
+        let is_overloaded = |row: &Ranking<'_>| {
+            let lags = |one: &&Candidate| {
+                one.falls_behind() || deviations::is_overloaded(self.run, row.scenario, one)
+            };
+            row.backends.iter().all(lags)
+        };
+        let keeps_incumbent = self.backend.label == self.deciding[0].incumbent().label;
+
+        if self.deciding.iter().any(is_overloaded) {
+            Status::Overloaded
+        } else if keeps_incumbent
+            && self.deciding.iter().any(|row| row.field.decision() == Decision::Undecided)
+        {
+            Status::Undecided
+        } else {
+            Status::Decided
+        }
+    }
+
+    /// Lists the incumbent and the backends that could still beat it in a deciding row.
+    fn still_open(&self) -> String {
+        let mut names = vec![&*self.backend.column];
+        for row in self.deciding.iter().filter(|row| row.field.decision() == Decision::Undecided) {
+            for contender in row.field.contenders().into_iter().map(|index| row.backends[index]) {
+                if !names.contains(&&*contender.column) {
+                    names.push(&contender.column);
+                }
+            }
+        }
+
+        let last = names.pop().expect("the list has the incumbent");
+        format!("{} and {last}", names.join(", "))
     }
 
     fn pick(&self, row: Ranking<'a>) -> Pick<'a> {
@@ -123,7 +177,7 @@ impl<'a> Choice<'a> {
 
         let chosen = if standing(&row, chosen) == Some(Standing::Faster) { chosen } else { row.incumbent() };
         let mut eligible = row.backends.clone();
-        eligible.retain(|one| one.label == row.incumbent().label || !is_ruled_out(self.run, one));
+        eligible.retain(|one| one.label == row.incumbent().label || !stalls::recur(self.run, one));
         let better = Ranking::among(self.run, row.scenario, eligible).alternative_to(chosen);
         Pick { row, backend: better.unwrap_or(chosen) }
     }
@@ -162,10 +216,6 @@ impl<'a> Choice<'a> {
         }
         all
     }
-}
-
-fn is_ruled_out(run: &Run, backend: &Candidate) -> bool {
-    stalls::of(run, backend).is_some_and(|stall| stall.is_repeated)
 }
 
 /// Returns the result of `backend` against the incumbent of `row`, if it ran there.

@@ -27,6 +27,9 @@ pub(crate) const LOOKS: [usize; 9] = [MIN_ROUNDS, 8, 12, 16, 24, 32, 40, 48, 64]
 /// The smallest ratio that counts as a difference.
 pub(crate) const MARGIN: f64 = 1.1;
 
+/// The smallest ratio that gets a sign even if it is not decided.
+pub(crate) const LARGE: f64 = 1.5;
+
 /// The critical value for a difference. One of five equal candidates passes it in under 2 % of runs.
 const DIFFERENCE_Z: f64 = 3.3;
 /// The confidence with which the intervals of all looks together contain the ratio.

@@ -15,16 +15,18 @@ const SWEEP_READS_IN_FLIGHT: [u8; 4] = [1, 4, 16, 64];
 /// Returns the scenarios in order, each with its position in a sweep if it is part of one.
 pub(crate) fn scenarios(args: &Args, rate: Option<f64>) -> Result<Vec<(Scenario, Option<Sweep>)>> {
     if let Some(workload) = args.workload() {
-        if workload.consumers > 0 && args.store {
-            return Err("--consumers fetch from kseg-log, not from a store; remove --store".into());
-        }
-        if !args.rates.is_empty() {
-            let rates = args.rates.iter().map(|&rate| Ok(args.batches_per_second(rate)? as usize));
+        if !args.rates().is_empty() {
+            let rates = args.rates().into_iter().map(|rate| Ok(args.batches_per_second(rate)? as usize));
             return capacity::scenarios(&workload, rates.collect::<Result<_>>()?);
         }
 
+        let workload = Workload { rate, ..workload };
         let name = if workload.replay.is_some() { "replay" } else { "custom" };
-        return Ok(vec![(Workload { rate, ..workload }.scenario(name)?, None)]);
+        let mut scenarios = vec![(workload.scenario(name)?, None)];
+        if workload.sync == SyncPolicy::EveryAppend && !workload.uses_store() {
+            scenarios.push((workload.on_default_store()?, None));
+        }
+        return Ok(scenarios);
     }
     if args.design {
         return Ok(named("design-*")?.into_iter().map(|scenario| (scenario, None)).collect());

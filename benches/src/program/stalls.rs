@@ -40,6 +40,11 @@ pub(crate) fn of<'a>(run: &'a Run, backend: &Candidate) -> Option<Stall<'a>> {
     latency_rows(run).filter_map(|row| in_row(run, row, backend)).min_by_key(|stall| !stall.is_repeated)
 }
 
+/// Returns whether `backend` has stalled in more than one run.
+pub(crate) fn recur(run: &Run, backend: &Candidate) -> bool {
+    of(run, backend).is_some_and(|stall| stall.is_repeated)
+}
+
 /// Returns the backend of a row that has the shortest recurring stalls.
 pub(crate) fn calmest(scenario: &Scenario) -> Option<&Candidate> {
     let stall = |one: &Candidate| one.rounds.recurring_stall_us.unwrap_or(f64::INFINITY);

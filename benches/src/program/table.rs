@@ -16,6 +16,8 @@ pub(crate) struct Table {
 pub(crate) enum Tone {
     Gain,
     Loss,
+    /// A large difference that is not decided.
+    Open,
 }
 
 impl Tone {
@@ -29,7 +31,11 @@ impl Tone {
 
     /// Returns the sign after a figure, which also works without colour.
     pub(crate) fn sign(self) -> char {
-        if self == Tone::Gain { '*' } else { '!' }
+        match self {
+            Tone::Gain => '*',
+            Tone::Loss => '!',
+            Tone::Open => '?',
+        }
     }
 }
 

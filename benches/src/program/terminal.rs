@@ -10,6 +10,7 @@ use textwrap::core::display_width;
 
 use crate::program::baseline::Changes;
 use crate::program::comparison::{self, Lines};
+use crate::program::layer::LayerAdvice;
 use crate::program::model::Run;
 use crate::program::recommendation::Recommendation;
 use crate::program::table::{Row, Table, Tone};
@@ -122,6 +123,7 @@ fn all_figures(run: &Run, recommendation: Option<&Recommendation<'_>>) -> String
     }
     sections.push(list("Interfaces:", &interfaces::lines(run)));
     sections.extend(recommendation.map(|one| advice(one, usize::MAX)));
+    sections.extend(LayerAdvice::of(run).map(|layer| line(&layer.text)));
     join(&sections)
 }
 
@@ -272,6 +274,7 @@ fn coloured(text: &str, tone: Option<&Tone>) -> String {
     match tone {
         Some(Tone::Gain) => style.green().bold().apply_to(text).to_string(),
         Some(Tone::Loss) => style.red().apply_to(text).to_string(),
+        Some(Tone::Open) => style.yellow().apply_to(text).to_string(),
         None => text.to_owned(),
     }
 }

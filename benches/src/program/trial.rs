@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
 
 use crate::bench::Bench;
 use crate::contest::{Contest, Deadline, Entrant, Plan};
@@ -82,6 +83,21 @@ impl<'a> Trial<'a> {
             if is_interrupted && contest.rounds() > 0 { Ok(()) } else { result }
         });
         self.contest.collect_samples(&mut self.entrants);
+    }
+
+    /// Returns whether the candidate at `index` has run in every round so far.
+    pub(crate) fn is_running(&self, index: usize) -> bool {
+        !self.contest.turns()[index].is_retired
+    }
+
+    /// Returns the expected time of further rounds with this many candidates, until the row has `rounds`.
+    pub(crate) fn time_until(&self, rounds: usize, candidates: usize) -> Duration {
+        self.contest.turn_time() * ((rounds - self.rounds()) * candidates) as u32
+    }
+
+    /// Stops measuring all candidates but those at the indexes in `kept`.
+    pub(crate) fn keep_only(&mut self, kept: &[usize]) {
+        self.attempt(|entrants, contest| contest.keep_only(entrants, kept));
     }
 
     /// Gives one candidate another turn, if that should end before `deadline`. Returns whether it has started.
@@ -167,7 +183,6 @@ fn panic_message(panic: &(dyn Any + Send)) -> &str {
 mod tests {
     use std::cell::Cell;
     use std::sync::atomic::Ordering;
-    use std::time::Duration;
 
     use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@ use crate::mapped::maps_files;
 use crate::program::field::{Decision, Field};
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::preflight::is_custom;
-use crate::program::rule::{MARGIN, MIN_ROUNDS, Standing};
+use crate::program::rule::{LARGE, MARGIN, MIN_ROUNDS, Standing};
 use crate::program::table::Tone;
 use crate::program::{stalls, units};
 use crate::scenario::Category;
@@ -123,10 +123,13 @@ impl<'a> Ranking<'a> {
     }
 }
 
+/// Returns whether the backends of a row do the same work.
+fn is_comparable(run: &Run, scenario: &Scenario) -> bool {
+    !run.tiny && !run.sync_is_noop && RANKED.iter().any(|(category, _)| *category == scenario.category())
+}
+
 fn is_ranked(run: &Run, scenario: &Scenario) -> bool {
-    !run.tiny
-        && !run.sync_is_noop
-        && RANKED.iter().any(|(category, _)| *category == scenario.category())
+    is_comparable(run, scenario)
         && scenario.file_backends().count() > 1
         && scenario.file_backends().all(|backend| backend.speeds().len() >= MIN_ROUNDS)
 }
@@ -151,7 +154,11 @@ pub(crate) fn best(run: &Run, scenario: &Scenario) -> String {
     let Some(ranking) = Ranking::of(run, scenario) else { return "not ranked".to_owned() };
     match ranking.field.decision() {
         Decision::Faster => {
-            let names = Vec::from_iter(ranking.leaders().into_iter().map(|leader| &*leader.column));
+            let name = |leader: &Candidate| {
+                let is_ruled_out = leader.label != ranking.incumbent().label && stalls::recur(run, leader);
+                format!("{}{}", leader.column, if is_ruled_out { " (ruled out by its stalls)" } else { "" })
+            };
+            let names = Vec::from_iter(ranking.leaders().into_iter().map(name));
             format!("faster: {}", names.join(", "))
         }
         Decision::Same => format!("same: {} is within 10 % of the best", ranking.incumbent().column),
@@ -159,15 +166,18 @@ pub(crate) fn best(run: &Run, scenario: &Scenario) -> String {
     }
 }
 
-/// Returns the mark of a backend's figure: whether it is clearly faster or slower than the incumbent.
+/// Returns the sign of a backend's figure: whether it is clearly faster or slower than the incumbent, or far from it but undecided.
 pub(crate) fn tone(run: &Run, scenario: &Scenario, candidate: &Candidate) -> Option<Tone> {
-    let Some(ranking) = Ranking::of(run, scenario) else {
-        return stalls::in_row(run, scenario, candidate)
-            .filter(|stall| stall.is_repeated)
-            .and(Some(Tone::Loss));
+    let backend = scenario.file_backends().find(|backend| backend.label == candidate.label)?;
+    let incumbent = scenario.file_backends().min_by_key(|one| preference(run, one))?;
+
+    let mark = if is_ranked(run, scenario) {
+        Tone::of(backend.rounds.standing(&incumbent.rounds))
+    } else {
+        stalls::in_row(run, scenario, backend).filter(|stall| stall.is_repeated).and(Some(Tone::Loss))
     };
-    let backend = ranking.backends.iter().find(|backend| backend.label == candidate.label)?;
-    Tone::of(backend.rounds.standing(&ranking.incumbent().rounds))
+    let is_large = is_comparable(run, scenario) && backend.rounds.differs_by(&incumbent.rounds, LARGE);
+    mark.or(is_large.then_some(Tone::Open))
 }
 
 /// Orders backends so that the incumbent is first.

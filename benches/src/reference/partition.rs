@@ -213,6 +213,12 @@ impl BarePartition {
         (BatchPlace { file: Arc::clone(&segment.file), position: position.into() }, tag)
     }
 
+    /// Returns a cursor after the last batch.
+    pub(crate) fn end(&self) -> Cursor {
+        let state = self.state.lock();
+        Cursor { batch: state.batches, position: state.active().size }
+    }
+
     /// Returns the place of the cursor's batch, or `None` if it has not been appended within `wait`.
     pub(crate) fn find_next(&self, cursor: &mut Cursor, wait: Option<Duration>) -> Option<BatchPlace> {
         let mut state = self.state.lock();

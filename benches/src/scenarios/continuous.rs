@@ -53,9 +53,8 @@ fn tailed_mixed() -> Load {
 }
 
 fn catch_up() -> Load {
-    let mut lane = Lane::of(Job::new(Workload { batch_bytes: 64 << 10, ..Workload::default() }));
-    (lane.reader, lane.default_segments) = (Some(Reader::CatchingUp), true);
-    Load::new(Subject::Store, lane).next_to(stream(STREAM_RATE / 2.0, SyncPolicy::AtEnd, 1).scaled())
+    Load::new(Subject::Store, Lane::catching_up())
+        .next_to(stream(STREAM_RATE / 2.0, SyncPolicy::AtEnd, 1).scaled())
 }
 
 /// Returns a durable producer of 25 MB/s on 100 partitions. A default turn has several checkpoints, and each partition rolls.

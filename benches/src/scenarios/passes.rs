@@ -12,6 +12,7 @@ use crate::contest::{Entrant, Slice, Watch, Work};
 use crate::device::DeviceMeter;
 use crate::environment::require_device_reads;
 use crate::error::BenchError;
+use crate::payload::{INCOMPRESSIBLE_BYTES, Random};
 use crate::recorder::{Recorder, per_gib};
 use crate::reference::available;
 use crate::usage::Meter;
@@ -167,22 +168,25 @@ impl Work for Repeated {
     }
 }
 
-/// Incompressible values that each start with their number.
-pub(super) struct Values(Vec<u8>);
+/// Incompressible values: consecutive parts of a pool of noise. Two numbers have the same value only if they differ by its size.
+pub(super) struct Values {
+    pool: Vec<u8>,
+    len: usize,
+}
 
 impl Values {
     pub(super) fn new(len: usize) -> Values {
-        Values(crate::payload::Random::new(1).noise(len))
+        Values { pool: Random::new(1).noise(INCOMPRESSIBLE_BYTES + len), len }
     }
 
-    pub(super) fn get(&mut self, number: u64) -> &[u8] {
-        self.0[..8].copy_from_slice(&number.to_be_bytes());
-        &self.0
+    pub(super) fn get(&self, number: u64) -> &[u8] {
+        let start = number * self.len as u64 % INCOMPRESSIBLE_BYTES as u64;
+        &self.pool[start as usize..][..self.len]
     }
 
     /// Returns whether `found` is the value with that number.
     pub(super) fn matches(&self, number: u64, found: &[u8]) -> bool {
-        found.strip_prefix(&number.to_be_bytes()) == Some(&self.0[8..])
+        found == self.get(number)
     }
 
     /// Fails unless `found` is the value with that number.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_io_backends::{Backend, BackendSpec, Cache, Engine};
+use kseg_store::StoreBuilder;
 
 use super::continuous::{BrokerLoad, Lane, Load, Subject};
 use super::driver::{Driver, Shared};
@@ -32,7 +33,10 @@ const CONSUMER_STRETCH: u32 = 5;
 /// The time of a sync from which syncing many partitions in turn would take most of a slice.
 const SLOW_SYNC: Duration = Duration::from_millis(1);
 
-/// Skips a scenario with consumers if `bench` writes to stores.
+/// The name of the row that measures the user's workload on a store, next to the same one on logs.
+pub(crate) const ON_A_STORE: &str = "on-a-store";
+
+/// Skips a broker's load if `bench` writes to stores.
 pub(super) fn require_logs(bench: &Bench) -> Result<(), BenchError> {
     if bench.uses_store {
         return Err(BenchError::Unsuited("its consumers fetch from kseg-log, not from a store".to_owned()));
@@ -56,6 +60,18 @@ impl Workload {
             )));
         }
         Ok(job.comparison(name))
+    }
+
+    /// Returns a scenario that runs this workload on a store with the default backend.
+    pub(crate) fn on_default_store(&self) -> Result<Scenario, BenchError> {
+        let job = Workload { wants_store: true, ..self.clone() }.job()?;
+        let mut scenario = job.scenario(ON_A_STORE, |job, bench| {
+            let load = job.load(bench).expect("a store runs continuously").in_steady_state(bench);
+            let backend = kseg_io_backends::open(StoreBuilder::DEFAULT_BACKEND).map_err(unsuited)?;
+            load.with_bare_loop(&[backend], bench)
+        });
+        scenario.can_soak = true;
+        Ok(scenario.titled("on a store"))
     }
 
     /// Returns the mean size of a stored batch.
@@ -88,18 +104,17 @@ impl Job {
 
     /// Returns the continuous form of the job, if `bench` runs workloads continuously.
     fn load(&self, bench: &Bench) -> Option<Load> {
-        if self.has_consumers() {
-            return None;
+        let measured = Lane::of(self.clone());
+        if self.workload.uses_store() {
+            let load = Load::new(Subject::Store, measured);
+            return Some(if self.workload.has_catch_up { load.next_to(Lane::catching_up()) } else { load });
         }
-
-        let uses_store = bench.uses_store || self.has_reads();
-        let subject = if uses_store { Subject::Store } else { Subject::Log };
-        (uses_store || bench.is_continuous()).then(|| Load::new(subject, Lane::of(self.clone())))
+        (bench.is_continuous() && !self.has_consumers()).then(|| Load::new(Subject::Log, measured))
     }
 
     /// Returns the steady state of a job with consumers, if `bench` runs soaks.
     fn broker_load(&self, bench: &Bench) -> Option<BrokerLoad> {
-        let duration = bench.soak.filter(|_| self.has_consumers())?;
+        let duration = bench.soak.filter(|_| self.has_consumers() && !self.workload.uses_store())?;
         Some(BrokerLoad::soak(self, bench, duration))
     }
 
@@ -133,7 +148,7 @@ impl Job {
         scenario
             .described_by(move |bench| described.at_rate_of(bench).describe_on(bench))
             .in_category(self.category())
-            .stretched(if self.has_consumers() { CONSUMER_STRETCH } else { 1 })
+            .stretched(if self.has_consumers() || self.workload.has_catch_up { CONSUMER_STRETCH } else { 1 })
             .with_disk_bytes(move |bench, plan| {
                 let job = self.at_rate_of(bench);
                 if let Some(load) = job.broker_load(bench) {
@@ -147,8 +162,11 @@ impl Job {
     pub(super) fn at_rate_of(&self, bench: &Bench) -> Job {
         let mut job = self.clone();
         job.workload.rate = job.workload.rate.map(|rate| bench.rate.unwrap_or(rate));
+        job.workload.wants_store |= bench.uses_store && !job.has_lagging_consumer;
+
+        let is_broker_load = job.has_consumers() && !job.workload.uses_store();
         job.overlaps_syncs =
-            job.has_consumers() && job.workload.sync == SyncPolicy::AtEnd && bench.sync_time >= SLOW_SYNC;
+            is_broker_load && job.workload.sync == SyncPolicy::AtEnd && bench.sync_time >= SLOW_SYNC;
         job
     }
 

@@ -215,13 +215,14 @@ impl Job {
             let is_close = (records * record_bytes).abs_diff(batch_bytes) <= batch_bytes / 8;
             if is_close { text } else { format!("{text} (rounded to {})", count(records, "record")) }
         };
+        let transport = if self.workload.uses_store() { "" } else { " over TCP" };
         let parts = [
             Some(self.replay.as_ref().map_or_else(generated, |sample| sample.description.clone())),
             (codec != Codec::None && self.replay.is_none()).then(|| codec.name().to_owned()),
             Some(count(producers, if self.tasks { "async task" } else { "producer" })),
             Some(count(partitions, "partition")),
             (self.readers > 0).then(|| count(self.readers, "tailing reader")),
-            self.has_consumers().then(|| count(self.workload.consumers, "tailing consumer") + " over TCP"),
+            self.has_consumers().then(|| count(self.workload.consumers, "tailing consumer") + transport),
             self.has_reads().then(|| {
                 format!("{} % reads at depth {}", self.workload.read_percent, self.workload.read_depth)
             }),

@@ -19,6 +19,7 @@ mod verify;
 mod with_space;
 mod writeback;
 
+pub(crate) use self::candidates::ON_A_STORE;
 pub(crate) use self::continuous::{BrokerLoad, Lane, Load, Reader, Subject};
 pub(crate) use self::job::{Job, Prepared};
 pub(crate) use self::spec::parse_count;

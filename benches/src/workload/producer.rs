@@ -17,6 +17,10 @@ use crate::contest::cpu_time;
 use crate::error::BenchError;
 use crate::recorder::{DelayTrend, Delivery};
 
+/// The time after the end of a run in which a measured producer may still append overdue batches.
+pub(super) const GRACE: Duration = Duration::from_secs(1);
+/// The most bytes that share a sync at a fixed rate. An overloaded producer can end its run only between two syncs.
+pub(super) const COMMIT_BYTES_MAX: usize = 8 << 20;
 /// Sleeps overshoot, so a lone producer spins for this long before a batch is due.
 pub(super) const SPIN: Duration = Duration::from_micros(150);
 
@@ -170,7 +174,8 @@ impl Producer<'_> {
             self.limit.time.max(period).div_duration_f64(interval).min(by_size).ceil().max(1.0) as u32;
         let mut produced = Produced { latencies: Vec::with_capacity(count as usize), ..Produced::default() };
         let (mut done, mut last_sync) = (0, start);
-        while done < count {
+        let commit_max = (COMMIT_BYTES_MAX / self.source.largest()) as u32;
+        while done < count && (done == 0 || start.elapsed() < interval * count + GRACE) {
             produced.pacing_cpu +=
                 wait_until(start + interval * done, if spin { SPIN } else { Duration::ZERO });
             // One sync serves all batches that have queued.
@@ -178,7 +183,7 @@ impl Producer<'_> {
                 SyncPolicy::EveryAppend => (start.elapsed().div_duration_f64(interval) + 1.0) as u32,
                 _ => 0,
             };
-            let arrived = arrived.clamp(done + 1, count);
+            let arrived = arrived.min(done + commit_max).clamp(done + 1, count);
             for index in done..arrived {
                 self.append(Some(start + interval * index))?;
             }
@@ -190,6 +195,10 @@ impl Producer<'_> {
             }
             done = arrived;
         }
+
+        // Unserved batches count with the time that they have waited, so that an overloaded candidate does not look fast.
+        let now = start.elapsed();
+        produced.latencies.extend((done..count).map(|index| now.saturating_sub(interval * index)));
         self.sync()?;
         Ok(Produced { totals: self.totals, ..produced })
     }

@@ -31,8 +31,7 @@ impl Source {
         let mut random = Random::new(batch_bytes as u64);
         let value = if codec == Codec::None { Random::noise } else { Random::text };
         let records = records_per_batch(workload);
-        // About 1 MiB in total, so a batch is as warm in the CPU cache as a request that was just received.
-        let batches = (0..((1 << 20) / batch_bytes).clamp(2, 32)).map(|_| {
+        let batches = (0..payload::distinct_batches(batch_bytes)).map(|_| {
             let values: Vec<_> = (0..records).map(|_| value(&mut random, record_bytes)).collect();
             payload::batch(&values, codec)
         });
@@ -86,6 +85,15 @@ pub(super) fn record_count(batch: &[u8]) -> u32 {
 mod tests {
     use super::*;
     use crate::reference::offset_count;
+
+    #[test]
+    fn batches_of_any_size_do_not_repeat_within_a_compressed_extent() {
+        for batch_bytes in [1, 100, 1024, 16 << 10, 1 << 20] {
+            let workload = Workload { batch_bytes, record_bytes: batch_bytes, ..Workload::default() };
+            let source = Source::generate(&workload).unwrap();
+            assert!(source.len() * source.mean_bytes() > 128 << 10, "{batch_bytes}");
+        }
+    }
 
     #[test]
     fn a_batch_has_the_record_count_closest_to_its_size() {

@@ -43,10 +43,12 @@ pub(crate) struct Workload {
     pub(crate) read_depth: usize,
     /// Whether the records are evicted from the page cache, so that most reads reach the device. Needs reads. Default: `false`.
     pub(crate) evicts: bool,
-    /// The number of consumers, at most 64. Each follows all partitions through a loopback socket. Default: 0.
-    ///
-    /// A workload with consumers runs on logs. It cannot have reads, and is skipped through a store.
+    /// The number of consumers, at most 64. Each follows all partitions, those of logs through a loopback socket. Default: 0.
     pub(crate) consumers: usize,
+    /// Whether a reader replays the backlog of another topic from the disk. Default: `false`.
+    pub(crate) has_catch_up: bool,
+    /// Whether it runs through a store, even if nothing in it needs one. Default: `false`.
+    pub(crate) wants_store: bool,
 }
 
 impl Default for Workload {
@@ -64,11 +66,17 @@ impl Default for Workload {
             read_depth: 1,
             evicts: false,
             consumers: 0,
+            has_catch_up: false,
+            wants_store: false,
         }
     }
 }
 
 impl Workload {
+    pub(crate) fn uses_store(&self) -> bool {
+        self.wants_store || self.has_catch_up || self.read_percent > 0
+    }
+
     pub(super) fn validate(&self) -> Result<(), BenchError> {
         let ranges = [
             ("the batch size in bytes", self.batch_bytes, MAX_BATCH_BYTES),
@@ -96,9 +104,8 @@ impl Workload {
             );
             return Err(BenchError::Asked(message));
         }
-        if self.consumers > 0 && self.read_percent > 0 {
-            let message = "consumers fetch from kseg-log and reads need a store; use only one of them";
-            return Err(BenchError::Asked(message.to_owned()));
+        if self.read_depth > 1 && self.read_percent == 0 {
+            return Err(BenchError::Asked("a read depth needs a share of reads above 0 %".to_owned()));
         }
         if let SyncPolicy::Interval(interval) = self.sync
             && !(Duration::from_millis(1)..=MAX_SYNC_INTERVAL).contains(&interval)

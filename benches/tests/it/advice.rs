@@ -33,7 +33,7 @@ fn only_a_clear_gain_of_a_tenth_replaces_the_default() {
     let cases = [
         ([150, 160, 140, 155, 145, 150], "faster", "change from the default to std"),
         ([105; 6], "same", "keep the default"),
-        ([204, 180, 90, 150, 149, 130], "undecided", "keep the default"),
+        ([204, 180, 90, 150, 149, 130], "undecided", "not decided between default and std"),
     ];
     for category in ["mixed", "durable", "sustained", "concurrent"] {
         for (rates, result, answer) in cases {
@@ -45,9 +45,40 @@ fn only_a_clear_gain_of_a_tenth_replaces_the_default() {
             assert_eq!(done.json()["recommendation"]["answer"], answer);
             let ending = done.printed.rsplit("\n\n").next().unwrap();
             assert!(ending.lines().next().unwrap().contains(answer), "{}", done.printed);
+            assert_eq!(done.file("report.html").contains("choice decided"), result != "undecided");
+            assert!(done.file("report.csv").contains(answer));
             assert_eq!(done.printed.contains("not decided in 6 rounds"), result == "undecided");
         }
     }
+}
+
+#[test]
+fn a_large_difference_that_is_not_decided_has_its_own_sign() {
+    let noisy = [("std", [20, 400, 30, 50, 60, 40]), ("uring", [60, 400, 30, 130, 90, 150])];
+    let run = with_rates("durable", &[(DEFAULT, [100; 6]), noisy[0], noisy[1]]);
+
+    let done = Finished::render(&run, "");
+
+    assert!(done.printed.contains("45.0/s?") && !done.printed.contains("110/s?"), "{}", done.printed);
+    assert_eq!(
+        done.file("report.html").matches("class=\"open\"").count(),
+        2,
+        "in the summary and the details"
+    );
+}
+
+#[test]
+fn no_backend_is_advised_if_none_has_kept_up() {
+    let mut run = with_rates("latency", &[(DEFAULT, [100; 6]), ("std", [100; 6])]);
+    run["scenarios"][0]["unit"] = json!("arrivals");
+    for entrant in run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap() {
+        entrant["details"] = json!({ "latency_percentiles_us": [[50, 9e6], [99, 9e6]] });
+    }
+
+    let done = Finished::render(&run, "");
+
+    assert_eq!(done.json()["recommendation"]["status"], "overloaded");
+    assert!(!done.printed.contains("keep the default"), "{}", done.printed);
 }
 
 #[test]
@@ -222,7 +253,7 @@ fn each_backend_of_a_winning_group_has_a_star() {
 
     let printed = Finished::render(&run, "").printed;
 
-    for phrase in ["300/s ", "588/s*", "600/s*", "* faster\n", "change from the default to std+direct"] {
+    for phrase in ["300/s ", "588/s*", "600/s*", "* faster,", "change from the default to std+direct"] {
         assert!(printed.contains(phrase), "{phrase} in {printed}");
     }
 }

@@ -53,7 +53,7 @@ fn each_consumer_receives_every_record() {
     let cases = [
         ("--producers 5 --partitions 2 --codec lz4", 1),
         ("--producers 3 --partitions 2 --sync always", 16),
-        ("--partitions 3 --rate 2000", 16),
+        ("--partitions 3 --rate 2000 --batch-size 16k", 16),
         ("--batch-size 2m --record-size 512k --sync never", 1),
         ("--batch-size 1 --producers 2 --partitions 3 --sync 7", 1),
     ];
@@ -132,7 +132,7 @@ fn each_consumer_of_a_soak_receives_every_record() {
         // Unoptimized, the verification of compressed logs takes long.
         size("--producers 5 --partitions 2", "--producers 5 --partitions 2 --codec lz4"),
         "--producers 2 --partitions 3 --sync always",
-        "--partitions 3 --rate 2000",
+        "--partitions 3 --rate 2000 --batch-size 16k",
         "--batch-size 2m --record-size 512k --sync never",
         "--batch-size 4k --producers 2 --partitions 3 --sync 7",
     ];
@@ -168,8 +168,6 @@ fn invalid_consumers_are_a_usage_error() {
     for (flags, message) in [
         ("--consumers 65", "between 0 and 64, not 65"),
         ("--consumers -1", "invalid value '-1' for '--consumers"),
-        ("--consumers 1 --store", "remove --store"),
-        ("--consumers 1 --reads 50", "reads need a store"),
         ("--consumers 1 --scenarios broker", "cannot be used with"),
     ] {
         let output = bench(&Vec::from_iter(flags.split(' ')), dir.path());

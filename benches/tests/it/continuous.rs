@@ -10,7 +10,11 @@ fn a_soak_reports_its_series_in_every_format() {
     let entrant = &done.json()["scenarios"][0]["measured"]["entrants"][0];
     assert_eq!(entrant["slices"].as_array().unwrap().len(), 6);
     assert_eq!(entrant["details"]["series"][0]["points"].as_array().unwrap().len(), 15);
-    assert_eq!(done.file("report.csv").matches(",series_cpu_cores,").count(), 30, "with the bare loop");
+    assert_eq!(
+        done.file("report.csv").matches(",series_cpu_cores,").count(),
+        60,
+        "on both layers, with their bare loops"
+    );
     assert!(done.file("report.html").contains("Append latency over time"));
     assert!(done.printed.contains("steady"), "{}", done.printed);
 }

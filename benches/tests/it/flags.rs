@@ -59,18 +59,21 @@ fn scenarios_beyond_the_time_limit_are_skipped() {
 }
 
 #[test]
-fn a_row_gets_more_rounds_exactly_while_it_is_undecided() {
-    let flags = "--scenarios durable-1 --backends std,std --seconds 0.001 --time-limit 1h";
-    let mut run = Finished::run(flags, &[]).json();
-    let rounds = run["scenarios"][0]["plan"]["rounds"].as_u64().unwrap();
-    assert!(rounds == 64 || run["decisions"]["durable-1"]["result"] != "undecided");
+fn a_backend_gets_more_rounds_only_while_it_is_undecided() {
+    let flags = "--scenarios durable-1 --backends std,std,std --seconds 0.001 --time-limit 1h";
+    let run = Finished::run(flags, &[]).json();
+    let entrants = run["scenarios"][0]["measured"]["entrants"].as_array().unwrap();
+    let rounds = Vec::from_iter(entrants.iter().map(|entrant| entrant["slices"].as_array().unwrap().len()));
+    let [incumbent, second, third, bare_loop] = rounds[..] else { panic!("{rounds:?}") };
 
-    for entrant in run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap() {
-        let slices = entrant["slices"].as_array_mut().unwrap();
-        assert_eq!(slices.len() as u64, rounds);
-        slices.truncate(12);
+    assert_eq!((incumbent, bare_loop), (second.max(third), 6));
+
+    let mut first = run.clone();
+    for entrant in first["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap() {
+        entrant["slices"].as_array_mut().unwrap().truncate(6);
     }
-
-    let was_open = Finished::render(&run, "").json()["decisions"]["durable-1"]["result"] == "undecided";
-    assert_eq!(rounds > 12, was_open);
+    let first = Finished::render(&first, "").json();
+    if first["decisions"]["durable-1"]["result"] == "undecided" {
+        assert!(incumbent > 6, "{rounds:?}");
+    }
 }

@@ -8,6 +8,7 @@ mod continuous;
 mod custom;
 mod flags;
 mod mapped;
+mod own_workload;
 mod program;
 mod questions;
 mod reads;

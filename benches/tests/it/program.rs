@@ -157,9 +157,10 @@ fn a_file_size_limit_fails_only_the_scenario_that_reaches_it() {
 #[test]
 fn an_unwritable_report_fails_before_measuring() {
     let dir = tempfile::tempdir().unwrap();
-    let output = bench(&["--tiny", "--json", "not/there.json"], dir.path());
+    std::fs::write(dir.path().join("file"), "").unwrap();
+    let output = bench(&["--tiny", "--json", "file/out.json"], dir.path());
     assert_eq!(output.status.code(), Some(2));
-    assert!(text(&output.stderr).contains("not/there.json"), "{}", text(&output.stderr));
+    assert!(text(&output.stderr).contains("cannot write to file"), "{}", text(&output.stderr));
     assert!(!text(&output.stdout).contains("results equal"));
 }
 
@@ -206,7 +207,7 @@ fn bad_flags_fail_with_the_cause() {
         (&["--seconds", "0"], "length"),
         (&["--rate", "0"], "batches per second"),
         (&["--rate", "1MB/s", "--scenarios", "mixed"], "counts batches"),
-        (&["--rate", "10B/s"], "in batches of 16"),
+        (&["--rate", "10B/s"], "in batches of 1094"),
         (&["--partitions", "1,000"], "such as 100"),
         (&["--dir", "not/there"], "not/there"),
         (&["--dir", "x\x1b[31m\ny"], r"x\x1b[31m\ny"),
@@ -453,12 +454,24 @@ fn a_baseline_shows_the_direction_of_a_change() {
 }
 
 #[test]
-fn the_baseline_can_be_an_old_report_that_the_run_replaces() {
+fn a_run_does_not_replace_its_baseline() {
     let flags =
         "--scenarios append-durable-4k --backends std --rounds 1 --seconds 0.002 --baseline report.json";
     let done = Finished::run(flags, &[("report.json", &format!("\u{feff}{RECORDED}"))]);
     assert!(done.printed.contains("different measuring method") && done.printed.contains("too few rounds"));
-    assert_eq!(done.json()["plan"]["rounds"], 1);
+    assert_eq!(done.file("report.json"), format!("\u{feff}{RECORDED}"));
+    assert_eq!(serde_json::from_str::<Value>(&done.file("report.new.json")).unwrap()["plan"]["rounds"], 1);
+
+    let output = bench(&["--quick", "--baseline", "report.json", "--json", "./report.json"], done.dir.path());
+    assert!(text(&output.stderr).contains("would overwrite its baseline"), "{}", text(&output.stderr));
+}
+
+#[test]
+fn the_folder_of_the_json_copy_is_created() {
+    let done =
+        Finished::run("--tiny --scenarios durable-1 --backends std --out new --json new/run.json", &[]);
+
+    assert_eq!(done.file("new/run.json"), done.file("new/report.json"));
 }
 
 /// A run of one round with a store, a fixed rate and a skipped row, recorded by version 0.1.5.

@@ -205,6 +205,14 @@ impl Candidate {
         self.median(|series| series.neighbour_share)
     }
 
+    /// Returns the bytes per second of a reader that catches up next to the workload. It is the only neighbour without a planned rate.
+    pub(crate) fn catch_up_rate(&self) -> Option<f64> {
+        self.median(|series| {
+            let total: f64 = series.points.iter().map(|point| point.neighbour_bytes_per_second).sum();
+            (series.neighbour_share.is_none() && total > 0.0).then(|| total / series.points.len() as f64)
+        })
+    }
+
     /// Returns whether the neighbouring stream wrote clearly less than planned.
     pub(crate) fn falls_behind(&self) -> bool {
         self.neighbour_share().is_some_and(|share| share < KEPT_UP)

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::{Choice, Pick, challengers, standing};
 use crate::program::comparison::Program;
 use crate::program::field::Decision;
+use crate::program::layer::LayerAdvice;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::rule::{MIN_ROUNDS, Standing};
 use crate::program::stalls::Stall;
@@ -67,6 +68,8 @@ impl<'a> Choice<'a> {
         let narrow = format!("For a clearer result, {flags}.");
 
         let lacks_broker = self.picks.iter().all(|pick| pick.row.scenario.category() != Category::Broker);
+        let can_use_store =
+            |row: &Ranking<'_>| row.scenario.can_soak != Some(false) && row.scenario.name != "broker";
         let gaps = [
             (is_open, &*narrow),
             (
@@ -74,7 +77,9 @@ impl<'a> Choice<'a> {
                 "Many partitions with a consumer were not measured. Check them in a separate run with --scenarios broker",
             ),
             (
-                !first.uses_store() && self.deciding.iter().all(|row| can_use_store(row.scenario)),
+                !first.uses_store()
+                    && self.deciding.iter().all(can_use_store)
+                    && LayerAdvice::of(self.run).is_none(),
                 "Add --store to get advice for a store, whose journal changes the result.",
             ),
         ];
@@ -159,12 +164,6 @@ impl<'a> Choice<'a> {
         };
         Some(format!("For {}, use {backends}.", program.name()))
     }
-}
-
-fn can_use_store(scenario: &Scenario) -> bool {
-    let has_consumers =
-        scenario.backends().any(|backend| !backend.details.delivery_percentiles_us.is_empty());
-    scenario.can_soak != Some(false) && !has_consumers
 }
 
 /// Describes the result of a row, or returns `None` if another backend than `chosen` has won it.

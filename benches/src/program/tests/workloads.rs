@@ -18,8 +18,8 @@ use crate::test_sample::{points, some, some_available};
 use crate::test_skip::skip;
 use crate::workload::Workload;
 
-/// The index of the first timed write. It follows 32 writes of the check and one of the warm-up.
-const TIMED_WRITE: usize = 33;
+/// The index of the first timed write. It follows 33 writes of the check and one of the warm-up.
+const TIMED_WRITE: usize = 34;
 
 fn run(backends: Vec<Arc<dyn Backend>>, workload: &Workload) -> Row {
     let dir = on_disk();

@@ -121,7 +121,7 @@ pub(super) fn on_store(
     let partition =
         store.topic_with("t", TopicConfig::new().durability(Durability::Buffered))?.partition(0)?;
 
-    let mut values = Values::new(VALUE_BYTES);
+    let values = Values::new(VALUE_BYTES);
     for offset in 0..records(bench) {
         // The flush reports a failure.
         drop(partition.append(Record::new(values.get(offset)))?);
@@ -206,7 +206,7 @@ pub(super) fn bare(backend: &Arc<dyn Backend>, bench: &Bench, sizes: &Sizes) -> 
     let path = segment_file(dir.path(), 0, "log");
     let file = backend.open(&path, OpenHow::CreateNew)?;
 
-    let mut values = Values::new(VALUE_BYTES);
+    let values = Values::new(VALUE_BYTES);
     for number in 0..records(bench) {
         write_all(&*file, number * VALUE_BYTES as u64, Bytes::copy_from_slice(values.get(number)).into())?;
     }

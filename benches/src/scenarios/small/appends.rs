@@ -22,8 +22,8 @@ const VALUE_BYTES: usize = 100;
 pub(super) const SHAPE: Shape = Shape { value_bytes: VALUE_BYTES, interfaces: INTERFACES };
 /// The bytes per second assumed for estimating disk use.
 const ASSUMED_RATE: f64 = 2e9;
-/// The number of distinct batches that the bare loop writes.
-const BATCHES: usize = 32;
+/// The number of distinct batches that the bare loop writes. Together they exceed [`payload::INCOMPRESSIBLE_BYTES`].
+const BATCHES: usize = 2048;
 
 /// Estimates the disk use of one slice, including preallocated space.
 pub(super) fn disk_bytes(plan: Plan) -> u64 {

@@ -45,7 +45,7 @@ pub(super) fn on_store(backend: &Arc<dyn Backend>, bench: &Bench) -> Result<Box<
     let partition = buffered_partition(backend, &dir)?;
 
     let records = records(bench);
-    let mut values = Values::new(VALUE_BYTES);
+    let values = Values::new(VALUE_BYTES);
     for offset in 0..records {
         // The flush reports a failure.
         drop(partition.append(Record::new(values.get(offset)))?);
@@ -67,7 +67,7 @@ pub(super) fn bare(backend: &Arc<dyn Backend>, bench: &Bench) -> Result<Box<dyn 
     let file = backend.open(&segment_file(dir.path(), 0, "log"), OpenHow::CreateNew)?;
 
     let records = records(bench);
-    let mut values = Values::new(VALUE_BYTES);
+    let values = Values::new(VALUE_BYTES);
     for number in 0..records {
         write_all(&*file, number * VALUE_BYTES as u64, Bytes::copy_from_slice(values.get(number)).into())?;
     }

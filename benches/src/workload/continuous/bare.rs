@@ -2,14 +2,17 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use kseg_format::BATCH_OVERHEAD;
+use kseg_format::{BATCH_OVERHEAD, BatchHeader};
 use kseg_io_backends::Backend;
 use parking_lot::Mutex;
 
 use super::load::Topic;
-use super::topics::{IDLE, Lookup, Topics};
+use super::timeline::Tally;
+use super::topics::{Follower, IDLE, Lookup, Topics, WritersDone};
 use crate::error::{BenchError, expect};
 use crate::reference::{
     BarePartition, BatchPlace, Cursor, PartitionOptions, Syncs, crc_is_right, offset_count, wrong_crc,
@@ -18,6 +21,8 @@ use crate::workload::source::Source;
 
 /// The space of a lone durable partition that is zeroed before the clock starts. It lasts for a default slice.
 const ZEROED_AHEAD: u64 = 3 << 20;
+/// The longest time for which a consumer of several partitions waits for one of them.
+const FOLLOWER_WAIT: Duration = Duration::from_millis(1);
 
 pub(super) struct BareTopics {
     lanes: Vec<BareLane>,
@@ -28,6 +33,50 @@ struct BareLane {
     partitions: Vec<BarePartition>,
     /// The place at which the consumer has stopped.
     cursor: Mutex<Cursor>,
+}
+
+/// A consumer that visits the partitions in turn. It measures no delay, because a bare batch has no due time.
+struct BareFollower<'a> {
+    lane: &'a BareLane,
+    cursors: Vec<Cursor>,
+}
+
+impl Follower for BareFollower<'_> {
+    fn follow(&mut self, done: WritersDone) -> Result<Option<Tally>, BenchError> {
+        let mut buffer = vec![0; self.lane.source.largest()];
+        let mut idle = 0;
+
+        for index in (0..self.cursors.len()).cycle() {
+            // After a whole turn without a batch, this is the partition that a producer writes next.
+            let wait = (idle >= self.cursors.len()).then_some(FOLLOWER_WAIT);
+            let cursor = &mut self.cursors[index];
+            match self.lane.partitions[index].find_next(cursor, wait) {
+                Some(place) => {
+                    cursor.advance(read_batch(&place, &mut buffer)?);
+                    idle = 0;
+                }
+                None if wait.is_some() && done.clone().now_or_never().is_some() => break,
+                None if wait.is_some() => idle = 1,
+                None => idle += 1,
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Reads and verifies the batch at `place`, and returns its size. `buffer` has room for the largest one.
+fn read_batch(place: &BatchPlace, buffer: &mut [u8]) -> Result<usize, BenchError> {
+    // A durable batch is otherwise written only with its sync.
+    if place.file.written() <= place.position {
+        place.file.drain()?;
+    }
+
+    let count = place.file.raw().read_at(buffer, place.position)?;
+    let size = BatchHeader::read(&buffer[..count])?.size();
+    if size > count || !crc_is_right(&buffer[..size]) {
+        return Err(wrong_crc(place.position));
+    }
+    Ok(size)
 }
 
 impl BareTopics {
@@ -132,6 +181,11 @@ impl Topics for BareTopics {
                 return Ok(());
             }
         }
+    }
+
+    fn follower(&self, lane: usize) -> Result<Box<dyn Follower + '_>, BenchError> {
+        let lane = &self.lanes[lane];
+        Ok(Box::new(BareFollower { lane, cursors: lane.partitions.iter().map(BarePartition::end).collect() }))
     }
 
     /// Reads only one record's share of a batch.

@@ -59,6 +59,10 @@ impl Load {
         if job.suits_maps()? {
             specs.push(TUNED_MMAP);
         }
+        if job.has_consumers() {
+            // These consumers read each batch back at once, which needs a write that has completed.
+            return Ok(vec!["default"]);
+        }
         if job.has_reads() {
             // A bare file cannot serve a lookup from a direct write that is still queued.
             specs.push("uring,dirty=32m");

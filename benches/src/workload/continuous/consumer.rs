@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::time::Duration;
 
-use super::load::{BACKLOG_BYTES, Reader, Topic};
+use super::load::BACKLOG_BYTES;
+use super::session::Session;
 use super::timeline::{Schedule, Tally};
-use super::topics::Topics;
 use super::writer::{Writer, Written};
 use crate::error::{BenchError, expect};
 
@@ -15,24 +15,24 @@ const BACKLOG_RATE: f64 = 256e6;
 /// The time after the end of a run in which a tailing consumer may still receive records.
 const GRACE: Duration = Duration::from_millis(100);
 
-/// Writes the backlog of the first topic, if its consumer catches up. Returns the number of batches.
-pub(super) fn write_backlog(
-    topics: &dyn Topics,
-    topic: &Topic,
-    schedule: Schedule,
-) -> Result<Option<usize>, BenchError> {
-    if topic.lane.reader != Some(Reader::CatchingUp) {
-        return Ok(None);
+/// Writes the backlog of a consumer that catches up, unless an earlier slice has, and evicts it.
+pub(super) fn prepare_backlog(session: &mut Session, duration: Duration) -> Result<(), BenchError> {
+    let Some(lane) = session.layout.iter().position(|topic| topic.lane.catches_up()) else { return Ok(()) };
+    let topic = &session.layout[lane];
+    let (_, batches) = &mut session.appended[lane][0][0];
+
+    if batches.end == 0 {
+        let bytes = BACKLOG_BYTES.min((BACKLOG_RATE * duration.as_secs_f64()) as u64);
+        batches.end = (bytes as usize).div_ceil(topic.source.largest()).max(1);
+        session.topics.append(lane, 0, batches.clone(), false)?;
+        session.topics.sync(lane, 0)?;
     }
-    let bytes = BACKLOG_BYTES.min((BACKLOG_RATE * schedule.after(schedule.steps).as_secs_f64()) as u64);
-    let batches = (bytes as usize).div_ceil(topic.source.largest()).max(1);
-    topics.append(0, 0, 0..batches, false)?;
-    topics.sync(0, 0)?;
-    evict(&topic.dirs[0]).map(|()| Some(batches))
+    evict(&topic.dirs[0])
 }
 
-/// Reads a backlog of `batches` from the disk until the run ends. The evictions between the passes are timed.
-pub(super) fn catch_up(run: &Writer<'_>, batches: usize) -> Result<Written, BenchError> {
+/// Reads the backlog from the disk until the run ends. The evictions between the passes are timed.
+pub(super) fn catch_up(run: &Writer<'_>) -> Result<Written, BenchError> {
+    let batches = run.earlier[0].1.len();
     let (mut last, mut is_running) = (run.start.elapsed(), true);
     while is_running {
         let mut count = 0;

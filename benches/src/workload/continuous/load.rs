@@ -74,6 +74,16 @@ impl Lane {
         Lane { job, compacted: false, default_segments: false, reader: None, is_scaled: false }
     }
 
+    /// Returns a topic whose consumer replays 1 KiB records from the disk.
+    pub(crate) fn catching_up() -> Lane {
+        let job = Job::new(Workload { batch_bytes: 64 << 10, ..Workload::default() });
+        Lane { reader: Some(Reader::CatchingUp), default_segments: true, ..Lane::of(job) }
+    }
+
+    pub(super) fn catches_up(&self) -> bool {
+        self.reader == Some(Reader::CatchingUp)
+    }
+
     pub(crate) fn scaled(self) -> Lane {
         Lane { is_scaled: true, ..self }
     }
@@ -125,7 +135,7 @@ impl Load {
         }
     }
 
-    /// Adds writers that have a fixed rate and whose latency is not measured.
+    /// Adds a reader, or writers that have a fixed rate. Their latency is not measured.
     pub(crate) fn next_to(mut self, neighbour: Lane) -> Load {
         self.lanes.push(neighbour);
         self
@@ -166,13 +176,13 @@ impl Load {
     }
 
     /// Keeps the topics open between the slices of `bench` if the workload allows that, and sizes segments for its disk.
-    pub(super) fn in_steady_state(&self, bench: &Bench) -> Load {
-        let needs_new_files = |lane: &Lane| lane.job.has_reads() || lane.reader == Some(Reader::CatchingUp);
+    pub(in crate::workload) fn in_steady_state(&self, bench: &Bench) -> Load {
+        let needs_new_files = self.lanes[0].job.has_reads() || self.lanes[0].catches_up();
         // Unsynced data would be written during the slice of another candidate.
         let leaves_writeback = self.lanes[0].job.workload.sync == SyncPolicy::Never;
         // Likewise, a store that stays open would finish its checkpoints between its slices.
         let is_one_stretch = bench.soak.is_some() || self.has_journal_reference;
-        if is_one_stretch || leaves_writeback || self.lanes.iter().any(needs_new_files) {
+        if is_one_stretch || leaves_writeback || needs_new_files {
             return self.clone();
         }
 
@@ -226,7 +236,7 @@ impl Load {
     /// Estimates the peak disk use: the retained segments, the active one, and two that wait for their deletion.
     pub(crate) fn disk_bytes(&self, duration: Duration) -> u64 {
         let lane_bytes = |lane: &Lane| {
-            if lane.reader == Some(Reader::CatchingUp) {
+            if lane.catches_up() {
                 return BACKLOG_BYTES + PREALLOCATED_BYTES;
             }
             let partitions = lane.job.workload.partitions as u64;
@@ -288,8 +298,12 @@ impl Topic {
             if evicts { BACKLOG_BYTES.min((PREFILL_RATE * duration.as_secs_f64()) as u64) } else { 0 };
         let count = bytes as usize / self.source.mean_bytes() / producers.max(partitions);
 
-        let first = producer * self.source.len() / producers;
+        // Durable partitions start at different batches, or a journal would get the same one many times in a row.
+        let writers = if self.lane.job.is_durable() { producers.max(partitions) } else { producers };
+        let stride = (self.source.len() / writers).max(1);
+        let first =
+            |partition: usize| if writers > producers { partition * stride } else { producer * stride };
         let own = (producer % partitions..partitions).step_by(producers);
-        own.map(|partition| (partition, first..first + count)).collect()
+        own.map(|partition| (partition, first(partition)..first(partition) + count)).collect()
     }
 }

@@ -15,8 +15,8 @@ pub(super) struct Recording {
     pub(super) series: Series,
     pub(super) timelines: Vec<Timeline>,
     pub(super) written: Vec<Vec<Written>>,
-    /// The delays of a store's tailing consumer, if there is one.
-    pub(super) delays: Option<Tally>,
+    /// The delays of each tailing consumer.
+    pub(super) delays: Vec<Tally>,
     pub(super) usage: Usage,
     pub(super) device: DeviceWork,
 }
@@ -37,7 +37,7 @@ impl Recording {
 
         let steps = || self.timelines.iter().flat_map(|timeline| &timeline.steps);
         let bytes: u64 = steps().map(|step| step.bytes).sum();
-        let batches = if topic.lane.job.has_consumers() {
+        let batches = if topic.lane.job.has_consumers() && layout.len() == 1 {
             steps().map(|step| step.batches).sum()
         } else {
             // The neighbours' bytes count as batches of the measured size.
@@ -50,8 +50,8 @@ impl Recording {
         if topic.lane.job.unit() != Unit::Records {
             recorder.record_appends(self.timelines[0].measured.latency_ns.clone());
         }
-        if let Some(delays) = self.delays {
-            self.series.delivery_p99_us = Some(delays.percentile_us(99.0));
+        self.series.delivery_p99_us = self.delays.iter().map(|one| one.percentile_us(99.0)).reduce(f64::max);
+        for delays in self.delays {
             recorder.record_delays(Some(delays.latency_ns));
         }
         recorder.series.push(self.series);

@@ -6,6 +6,8 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::channel::oneshot;
 use kseg_io_backends::Backend;
 use parking_lot::Mutex;
 
@@ -13,7 +15,8 @@ use super::load::{Load, Reader, Subject, Topic};
 use super::recording::Recording;
 use super::session::Session;
 use super::timeline::{Schedule, Timeline};
-use super::writer::{GRACE, Writer, Written};
+use super::topics::Follower;
+use super::writer::{Writer, Written};
 use super::{consumer, eviction, monitor, settle};
 use crate::bench::Bench;
 use crate::contest::{Slice, Work};
@@ -21,6 +24,7 @@ use crate::device::DeviceMeter;
 use crate::error::BenchError;
 use crate::recorder::Recorder;
 use crate::usage::{Meter, page_cache_bytes};
+use crate::workload::producer::GRACE;
 use crate::workload::spec::SyncPolicy;
 use crate::workload::threads::{Team, join};
 use crate::workload::writeback::Writeback;
@@ -65,6 +69,7 @@ impl Continuous {
         };
 
         session.topics.prepare()?;
+        consumer::prepare_backlog(&mut session, self.slice.max(schedule.after(schedule.steps)))?;
         let cached = page_cache_bytes();
         let mut recording = self.record(&session, schedule)?;
         let batches = |lane: &Vec<Written>| lane.iter().map(|written| written.batches.clone()).collect();
@@ -136,8 +141,9 @@ impl Continuous {
         let topics = &*session.topics;
         let layout = &session.layout[..];
         let timelines: Vec<_> = layout.iter().map(|_| Mutex::new(Timeline::new(schedule))).collect();
-        let backlog = consumer::write_backlog(topics, &layout[0], schedule)?;
         eviction::prefill(topics, &layout[0], schedule.after(schedule.steps))?;
+        let followers = (0..layout[0].lane.job.workload.consumers).map(|_| topics.follower(0));
+        let followers = followers.collect::<Result<Vec<_>, _>>()?;
 
         let team = Team::default();
         // Relaxed: the flag publishes no other data.
@@ -155,9 +161,9 @@ impl Continuous {
             stopped: &stopped,
             grace: if lane == 0 { GRACE } else { Duration::ZERO },
         };
-        let write = |lane, producer, start| match backlog.filter(|_| lane == 0) {
-            Some(batches) => consumer::catch_up(&writer(lane, producer, start), batches),
-            None => writer(lane, producer, start).run(),
+        let write = |lane: usize, producer, start| match layout[lane].lane.catches_up() {
+            true => consumer::catch_up(&writer(lane, producer, start)),
+            false => writer(lane, producer, start).run(),
         };
         let tail = |lane, start| consumer::tail(&writer(lane, 0, start), schedule);
 
@@ -178,13 +184,25 @@ impl Continuous {
             let writers = layout.iter().enumerate().map(spawn_lane).collect::<Result<Vec<_>, _>>()?;
             let tailed = layout.iter().position(|topic| topic.lane.reader == Some(Reader::Tailing));
             let tailing = tailed.map(|lane| team.spawn(scope, move |start| tail(lane, start))).transpose()?;
+            let (writing, done) = oneshot::channel();
+            let done = done.shared();
+            let spawn_follower = |mut follower: Box<_>| {
+                let done = done.clone();
+                team.spawn(scope, move |_| Follower::follow(&mut *follower, done))
+            };
+            let following = followers.into_iter().map(spawn_follower).collect::<Result<Vec<_>, _>>()?;
 
             let series = monitor::observe(layout, schedule, team.start(), &rolled, &stopped);
             drop(rolled);
 
             let written = writers.into_iter().map(|lane| lane.into_iter().map(join).collect());
             let written = written.collect::<Result<Vec<Vec<_>>, BenchError>>()?;
-            let delays = tailing.map(join).transpose()?;
+            drop(writing);
+
+            let mut delays = Vec::from_iter(tailing.map(join).transpose()?);
+            for follower in following {
+                delays.extend(join(follower)?);
+            }
             join(maintenance).map(|()| (series, written, delays))
         })?;
         let usage = meter.stop();
@@ -294,6 +312,33 @@ mod tests {
             // This compares the retained records with the appends.
             session.close(&*backend).unwrap();
         }
+    }
+
+    #[test]
+    fn an_overloaded_writer_can_end_after_each_bounded_commit() {
+        let dir = tempfile::tempdir().unwrap();
+        let workload = Workload { sync: SyncPolicy::EveryAppend, rate: Some(1e6), ..Workload::default() };
+        let schedule = Schedule::slice(Duration::from_millis(15));
+        let load = Load::new(Subject::Log, Lane::of(Job::new(workload)));
+        let session = Session::open(&load, &open("std").unwrap(), dir.path(), schedule).unwrap();
+
+        // The run and its grace have ended, and all 15,000 batches are overdue.
+        let written = Writer {
+            topics: &*session.topics,
+            topic: &session.layout[0],
+            lane: 0,
+            producer: 0,
+            earlier: &session.appended[0][0],
+            is_last: true,
+            timeline: &Mutex::new(Timeline::new(schedule)),
+            start: Instant::now() - 2 * GRACE,
+            duration: schedule.after(schedule.steps),
+            grace: GRACE,
+            stopped: &|| false,
+        };
+
+        let batches = written.run().unwrap().batches[0].1.len();
+        assert_eq!(batches, (8 << 20) / session.layout[0].source.largest());
     }
 
     #[test]

@@ -1,20 +1,23 @@
 //! A store as the subject of a continuous run.
 
+mod follower;
 mod lookups;
 
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use futures::future::LocalBoxFuture;
 use kseg_format::Batch;
 use kseg_io_backends::Backend;
 use kseg_store::{Ack, Durability, Partition, Record, Store, TopicConfig};
 
+use self::follower::{DUE_HEADER, StoreFollower, due_header};
 use self::lookups::Lookups;
 use super::load::{KEYS, Topic};
-use super::topics::{Due, IDLE, Lookup, Topics};
+use super::topics::{Due, Follower, IDLE, Lookup, Topics};
 use crate::error::BenchError;
 use crate::workload::source::Source;
 use crate::workload::spec::{MAX_BATCH_BYTES, SyncPolicy};
@@ -28,6 +31,9 @@ pub(super) struct StoreTopics {
 }
 
 struct StoreLane {
+    topic: kseg_store::Topic,
+    /// The start of the times in the records' headers, if the topic has consumers.
+    epoch: Option<Instant>,
     partitions: Vec<Partition>,
     values: Vec<Vec<Vec<u8>>>,
     /// The key of each value.
@@ -60,10 +66,18 @@ impl StoreLane {
     /// Queues the records of `batches`, and returns the last acknowledgement.
     ///
     /// A failed write also fails all later records of its partition, so that one covers the others.
-    fn queue(&self, partition: usize, batches: Range<usize>) -> Result<Option<Ack>, BenchError> {
+    fn queue(
+        &self,
+        partition: usize,
+        batches: Range<usize>,
+        due: Due<'_>,
+    ) -> Result<Option<Ack>, BenchError> {
         let mut last = None;
-        for index in batches.map(|index| index % self.values.len()) {
-            for (value, own_key) in self.values[index].iter().zip(&self.keys[index]) {
+        for (nth, index) in (0..).zip(batches.map(|index| index % self.values.len())) {
+            let header = self.epoch.map(|epoch| due_header(due(nth).unwrap_or_else(Instant::now) - epoch));
+            let mut records = self.values[index].iter().zip(&self.keys[index]);
+
+            while let Some((value, own_key)) = records.next() {
                 // Relaxed: a compacted topic has one writer.
                 let number = self.keyed.as_ref().map(|count| count.fetch_add(1, Ordering::Relaxed) % KEYS);
                 let number = number.map(u64::to_be_bytes);
@@ -72,6 +86,10 @@ impl StoreLane {
                     (Some(number), _) => Record::new(value).key(number),
                     (None, Some(key)) => Record::new(value).key(key),
                     (None, None) => Record::new(value),
+                };
+                let record = match &header {
+                    Some(header) if records.len() == 0 => record.header(DUE_HEADER, header),
+                    _ => record,
                 };
                 last = Some(self.partitions[partition].append(record)?);
             }
@@ -117,8 +135,11 @@ impl StoreTopics {
                 config.retention_bytes(topic.retention_bytes)
             };
             let values = values(&topic.source)?;
+            let handle = store.topic_with(&topic.name, config)?;
             lanes.push(StoreLane {
-                partitions: store.topic_with(&topic.name, config)?.partitions(),
+                partitions: handle.partitions(),
+                topic: handle,
+                epoch: topic.lane.job.has_consumers().then(Instant::now),
                 lookups: topic.lane.job.has_reads().then(|| Lookups::new(workload, values.concat())),
                 values,
                 keys: map_records(&topic.source, |key, _| key.map(<[u8]>::to_vec))?,
@@ -140,18 +161,30 @@ impl Topics for StoreTopics {
         batches: Range<usize>,
         durable: bool,
     ) -> Result<(), BenchError> {
+        self.append_planned(lane, partition, batches, durable, &|_| None)
+    }
+
+    fn append_planned(
+        &self,
+        lane: usize,
+        partition: usize,
+        batches: Range<usize>,
+        durable: bool,
+        due: Due<'_>,
+    ) -> Result<(), BenchError> {
         let lane = &self.lanes[lane];
-        match lane.queue(partition, batches)? {
+        match lane.queue(partition, batches, due)? {
             Some(ack) if durable || lane.lookups.is_some() => lane.wait(partition, ack),
             _ => Ok(()),
         }
     }
 
-    fn commit(&self, lane: usize, batches: &[(usize, usize)], _: Due<'_>) -> Result<(), BenchError> {
+    fn commit(&self, lane: usize, batches: &[(usize, usize)], due: Due<'_>) -> Result<(), BenchError> {
         let lane = &self.lanes[lane];
         let mut acks = Vec::new();
-        for &(partition, index) in batches {
-            acks.extend(lane.queue(partition, index..index + 1)?.map(|ack| (partition, ack)));
+        for (nth, &(partition, index)) in (0..).zip(batches) {
+            let ack = lane.queue(partition, index..index + 1, &|_| due(nth))?;
+            acks.extend(ack.map(|ack| (partition, ack)));
         }
         acks.into_iter().try_for_each(|(partition, ack)| lane.wait(partition, ack))
     }
@@ -200,6 +233,12 @@ impl Topics for StoreTopics {
                 }
             }
         }
+    }
+
+    fn follower(&self, lane: usize) -> Result<Box<dyn Follower + '_>, BenchError> {
+        let StoreLane { topic, epoch, .. } = &self.lanes[lane];
+        let epoch = epoch.expect("the workload has consumers");
+        Ok(Box::new(StoreFollower::new(topic.clone(), epoch)?))
     }
 
     fn read(&self, lookup: Lookup) -> LocalBoxFuture<'_, Result<(), BenchError>> {

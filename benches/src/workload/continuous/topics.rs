@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Instant;
 
-use futures::future::LocalBoxFuture;
+use futures::channel::oneshot;
+use futures::future::{LocalBoxFuture, Shared};
 
+use super::timeline::Tally;
 use crate::error::BenchError;
 
 /// The longest time for which a consumer waits before it checks whether the run has ended.
@@ -13,6 +15,15 @@ pub(super) const IDLE: std::time::Duration = std::time::Duration::from_millis(10
 
 /// A function that returns the planned time of the n-th batch of a call, if batches arrive at a fixed rate.
 pub(super) type Due<'a> = &'a dyn Fn(u64) -> Option<Instant>;
+
+/// A future that completes once the writers of a run have ended.
+pub(super) type WritersDone = Shared<oneshot::Receiver<()>>;
+
+/// A consumer of all partitions of a lane.
+pub(super) trait Follower: Send {
+    /// Receives and verifies the batches of a run. Returns their delays, if it knows when they were due.
+    fn follow(&mut self, done: WritersDone) -> Result<Option<Tally>, BenchError>;
+}
 
 /// A read of one record from a partition that has had an append.
 #[derive(Clone, Copy)]
@@ -83,6 +94,11 @@ pub(super) trait Topics: Sync {
         _follow: bool,
         _each: &mut dyn FnMut(Option<u64>) -> bool,
     ) -> Result<(), BenchError> {
+        Err(BenchError::Unsuited("consumers need a store".to_owned()))
+    }
+
+    /// Returns a consumer that starts at the current end of the lane's partitions.
+    fn follower(&self, _lane: usize) -> Result<Box<dyn Follower + '_>, BenchError> {
         Err(BenchError::Unsuited("consumers need a store".to_owned()))
     }
 

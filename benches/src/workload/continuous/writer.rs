@@ -11,11 +11,8 @@ use super::session::Appended;
 use super::timeline::Timeline;
 use super::topics::Topics;
 use crate::error::BenchError;
-use crate::workload::producer::{SPIN, wait_until};
+use crate::workload::producer::{COMMIT_BYTES_MAX, GRACE, SPIN, wait_until};
 use crate::workload::spec::{SyncPolicy, Workload};
-
-/// The time after the end of a run in which a measured producer may still append overdue batches.
-pub(super) const GRACE: Duration = Duration::from_secs(1);
 
 pub(super) struct Writer<'a> {
     pub(super) topics: &'a dyn Topics,
@@ -54,12 +51,13 @@ impl Writer<'_> {
         let mut reads = Reads::of(self.topic, self.producer);
         let mut queued = Vec::new();
         let durable = sync == SyncPolicy::EveryAppend;
+        let commit_max = if durable { COMMIT_BYTES_MAX / source.largest() } else { 0 };
         let is_left_to_topics = matches!(sync, SyncPolicy::Interval(_)) && self.topics.syncs_at_intervals();
         let syncs_itself = !durable && !is_left_to_topics;
 
         while let Some(begin) = self.wait_for(done) {
             // One sync serves all batches that have queued.
-            let count = if durable { self.overdue(done, self.start.elapsed()).max(1) } else { 1 };
+            let count = self.overdue(done, self.start.elapsed()).take(commit_max).count().max(1) as u64;
             let turn = (done % batches.len() as u64) as usize;
             queued.clear();
             for number in done..done + count {
@@ -124,10 +122,9 @@ impl Writer<'_> {
         Some(Duration::from_secs_f64((number as f64 * producers as f64 + self.producer as f64) / rate?))
     }
 
-    /// Returns the number of batches from `next` on that are due at `now` and before the end of the run.
-    fn overdue(&self, next: u64, now: Duration) -> u64 {
-        let is_due = |number: &u64| self.due(*number).is_some_and(|due| due <= now && due < self.duration);
-        (next..).take_while(is_due).count() as u64
+    /// Returns the times of the batches from `next` on that are due at `now` and before the end of the run.
+    fn overdue(&self, next: u64, now: Duration) -> impl Iterator<Item = Duration> {
+        (next..).map_while(move |number| self.due(number).filter(|&due| due <= now && due < self.duration))
     }
 
     /// Waits until batch `number` is due and returns the current time, or `None` at the end of the run.
@@ -157,7 +154,7 @@ impl Writer<'_> {
         if self.lane == 0 && !(self.stopped)() {
             let now = self.start.elapsed();
             let mut timeline = self.timeline.lock();
-            for due in (next..next + self.overdue(next, now)).filter_map(|number| self.due(number)) {
+            for due in self.overdue(next, now) {
                 timeline.record(now, now.saturating_sub(due), 0);
             }
         }

@@ -113,7 +113,7 @@ impl Kafka {
             series,
             timelines: vec![timeline],
             written: vec![Vec::new()],
-            delays: None,
+            delays: Vec::new(),
             usage,
             device,
         };

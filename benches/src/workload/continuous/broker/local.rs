@@ -18,8 +18,9 @@ use crate::workload::continuous::recording::Recording;
 use crate::workload::continuous::session::Appended;
 use crate::workload::continuous::timeline::Timeline;
 use crate::workload::continuous::topics::Topics;
-use crate::workload::continuous::writer::{GRACE, Writer};
+use crate::workload::continuous::writer::Writer;
 use crate::workload::continuous::{monitor, verify};
+use crate::workload::producer::GRACE;
 use crate::workload::threads::{Team, join, spawn};
 use crate::workload::verify::Totals;
 
@@ -159,7 +160,14 @@ impl Run<'_> {
         }
         let timelines = vec![timeline.into_inner()];
         Ok(Observed {
-            recording: Recording { series, timelines, written: vec![written], delays: None, usage, device },
+            recording: Recording {
+                series,
+                timelines,
+                written: vec![written],
+                delays: Vec::new(),
+                usage,
+                device,
+            },
             delivery,
         })
     }
