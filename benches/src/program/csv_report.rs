@@ -153,8 +153,8 @@ fn advice(run: &Run) -> Vec<Record> {
     };
 
     let mut records = Vec::new();
-    if let Some(Recommendation { advice, answer, by_program, .. }) = Recommendation::of(run) {
-        records.push(record("answer", advice.backend, &answer));
+    if let Some(Recommendation { advice, answer, code, by_program, .. }) = Recommendation::of(run) {
+        records.push(record("answer", code.map_or("", |_| advice.backend), &answer));
         records.extend(advice.evidence.iter().map(|sentence| record("evidence", "", sentence)));
         records.extend(by_program.iter().map(|sentence| record("by_program", "", sentence)));
     }

@@ -89,7 +89,7 @@ fn answer(run: &Run) -> Result<Markup> {
                 h3 { "Recommendation for " (advice.workload) }
                 p.choice.decided[status == Status::Decided] { (answer) }
                 @for line in &advice.evidence { p { (line) } }
-                pre { code { (code) } }
+                @if let Some(code) = code { pre { code { (code) } } }
             }
             div.chart { h3 { (first.title()) } (main_chart(first)?) }
             div {

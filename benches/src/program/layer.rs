@@ -4,6 +4,7 @@
 
 use serde::Serialize;
 
+use crate::program::deviations::is_overloaded;
 use crate::program::model::{Candidate, Run};
 use crate::program::rule::{Estimate, Standing};
 use crate::program::units::{self, Unit};
@@ -16,6 +17,7 @@ enum Layer {
     Log,
     Either,
     Undecided,
+    Overloaded,
 }
 
 /// The entry `layer` of `report.json`.
@@ -33,6 +35,11 @@ impl LayerAdvice {
         let speed = |one: &Candidate| one.rounds.shown_speed.unwrap_or_default();
         let store = store_row.backends().next()?;
         let log = log_row.file_backends().max_by(|a, b| speed(a).total_cmp(&speed(b)))?;
+
+        if is_overloaded(run, store_row, store) && is_overloaded(run, log_row, log) {
+            let text = "Layer: none, because neither a store nor kseg-log kept up with the load.".to_owned();
+            return Some(LayerAdvice { result: Layer::Overloaded, text });
+        }
 
         let estimate = Estimate::unpaired(&store.rounds.speeds, &log.rounds.speeds)
             .showing(store.rounds.shown_speed, log.rounds.shown_speed);

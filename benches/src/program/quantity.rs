@@ -48,7 +48,8 @@ pub(crate) fn rate_list(text: &str) -> Result<RateList, String> {
 
     let is_bare = |item: &str| item.bytes().all(|byte| byte.is_ascii_digit());
     let digits = |item: &str| item.bytes().take_while(u8::is_ascii_digit).count();
-    let number = |item: &str| item[..digits(item)].parse::<u64>().ok();
+    let number =
+        |item: &str| item.trim_end_matches(|letter: char| !letter.is_ascii_digit()).parse::<f64>().ok();
     let is_series = items.len() > 2 && items.is_sorted_by_key(|item| (!is_bare(item), number(item)));
 
     for (before, after) in items.iter().zip(&items[1..]).filter(|(before, _)| is_bare(before)) {
@@ -128,7 +129,7 @@ mod tests {
         for text in ["1,500", "12,500", "1,500,2,500", "500,12,500", "100,050", "1,500kB/s"] {
             assert!(rate_list(text).unwrap_err().contains("could be one rate or two"), "{text}");
         }
-        for text in ["10,20,50MB/s", "1,2,5k", "900,2MB/s"] {
+        for text in ["10,20,50MB/s", "1,2,5k", "1,1.5k", "900,2MB/s"] {
             assert!(rate_list(text).unwrap_err().contains("give each rate its unit"), "{text}");
         }
     }

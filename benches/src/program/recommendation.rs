@@ -48,8 +48,8 @@ pub(crate) struct Recommendation<'a> {
     /// The advice in a few words, such as `keep the default`.
     pub(crate) answer: String,
     pub(crate) status: Status,
-    /// The Rust expression that selects the backend.
-    pub(crate) code: String,
+    /// The Rust expression that selects the backend, unless none has kept up.
+    pub(crate) code: Option<String>,
     exceptions: Vec<String>,
     /// One sentence each for a queue, a stream and a cache of lookups, if several workloads were ranked.
     pub(crate) by_program: Vec<String>,
@@ -105,7 +105,7 @@ impl<'a> Recommendation<'a> {
         Some(Recommendation {
             answer,
             status,
-            code: code(&backend.name, first.uses_store()),
+            code: (status != Status::Overloaded).then(|| code(&backend.name, first.uses_store())),
             exceptions: choice.exceptions(),
             by_program: choice.by_program(),
             by_workload: choice.by_workload(&advice),

@@ -168,7 +168,8 @@ fn advice(recommendation: &Recommendation<'_>, reasons_max: usize) -> String {
 
     text += &line(&format!("Recommendation for {}: {answer}.", advice.workload));
     text.extend(advice.evidence.iter().take(reasons_max).map(|evidence| item(evidence)));
-    text + &item(code)
+    text.extend(code.as_deref().map(item));
+    text
 }
 
 fn list(heading: &str, items: &[String]) -> String {

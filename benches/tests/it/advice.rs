@@ -78,6 +78,7 @@ fn no_backend_is_advised_if_none_has_kept_up() {
     let done = Finished::render(&run, "");
 
     assert_eq!(done.json()["recommendation"]["status"], "overloaded");
+    assert!(done.printed.ends_with("find the highest one with --rates.\n"), "{}", done.printed);
     assert!(!done.printed.contains("keep the default"), "{}", done.printed);
 }
 

@@ -21,6 +21,14 @@ fn a_store_has_consumers_and_a_reader_that_catches_up() {
 }
 
 #[test]
+fn reads_find_their_values_in_every_durable_partition() {
+    let report =
+        Finished::run("--tiny --backends default --reads 50 --sync always --partitions 3", &[]).json();
+
+    assert!(report["scenarios"][0]["measured"].is_object(), "{report}");
+}
+
+#[test]
 fn a_durable_workload_on_logs_also_runs_on_a_store() {
     let names = |flags: &str| {
         let report = Finished::run(&format!("--tiny --rounds 1 --backends std {flags}"), &[]).json();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Choice, Pick, challengers, standing};
+use super::{Choice, Pick, Status, challengers, standing};
 use crate::program::comparison::Program;
 use crate::program::field::Decision;
 use crate::program::layer::LayerAdvice;
@@ -62,6 +62,10 @@ impl<'a> Choice<'a> {
 
     /// Returns what else to consider or to measure.
     pub(super) fn remarks(&self) -> Vec<String> {
+        if self.status() == Status::Overloaded {
+            return vec!["Lower the rate, or find the highest one with --rates.".to_owned()];
+        }
+
         let first = self.deciding[0].scenario;
         let is_open = self.deciding.iter().any(|row| row.field.decision() == Decision::Undecided);
         let flags = if self.run.soak { "add --rounds 6" } else { "raise --time-limit or --rounds" };

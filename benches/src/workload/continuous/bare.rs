@@ -26,6 +26,8 @@ const FOLLOWER_WAIT: Duration = Duration::from_millis(1);
 
 pub(super) struct BareTopics {
     lanes: Vec<BareLane>,
+    /// Whether the run has a thread for the syncs of an interval policy.
+    has_sync_thread: bool,
 }
 
 struct BareLane {
@@ -80,7 +82,11 @@ fn read_batch(place: &BatchPlace, buffer: &mut [u8]) -> Result<usize, BenchError
 }
 
 impl BareTopics {
-    pub(super) fn open(backend: &Arc<dyn Backend>, topics: &[Topic]) -> Result<BareTopics, BenchError> {
+    pub(super) fn open(
+        backend: &Arc<dyn Backend>,
+        topics: &[Topic],
+        has_sync_thread: bool,
+    ) -> Result<BareTopics, BenchError> {
         let mut lanes = Vec::new();
         for Topic { lane, dirs, segment_bytes, retention_bytes, source, .. } in topics {
             let options = PartitionOptions {
@@ -95,7 +101,7 @@ impl BareTopics {
             let partitions: Vec<_> = partitions.collect::<Result<_, _>>()?;
             lanes.push(BareLane { source: source.clone(), partitions, cursor: Mutex::default() });
         }
-        Ok(BareTopics { lanes })
+        Ok(BareTopics { lanes, has_sync_thread })
     }
 
     fn partitions(&self) -> impl Iterator<Item = &BarePartition> {
@@ -136,7 +142,7 @@ impl Topics for BareTopics {
     }
 
     fn syncs_at_intervals(&self) -> bool {
-        false
+        self.has_sync_thread
     }
 
     fn consume(

@@ -116,6 +116,8 @@ pub(crate) struct Load {
     pub(super) stays_open: bool,
     /// Whether the bare loop has a journal and all partitions, and each slice starts with new files.
     pub(super) has_journal_reference: bool,
+    /// Whether the syncs of an interval policy run on a thread of their own. A store has one, and so its bare loop gets one.
+    pub(super) has_sync_thread: bool,
     /// The shortest time between two rolls of topics that stay open.
     roll_interval: Duration,
     /// The expected bytes per second of writers without a fixed rate.
@@ -130,6 +132,7 @@ impl Load {
             sized_for: 1.0,
             stays_open: false,
             has_journal_reference: false,
+            has_sync_thread: false,
             roll_interval: Duration::ZERO,
             unpaced_rate: UNPACED_RATE,
         }
@@ -153,7 +156,8 @@ impl Load {
             return Load { subject: Subject::BareJournaled, ..self.clone() };
         }
 
-        let mut load = Load { subject: Subject::Bare, ..self.clone() };
+        let mut load =
+            Load { subject: Subject::Bare, has_sync_thread: self.subject == Subject::Store, ..self.clone() };
         for lane in &mut load.lanes {
             lane.compacted = false;
             // Like a store's journal, one file takes the durable appends of all partitions.
@@ -298,12 +302,23 @@ impl Topic {
             if evicts { BACKLOG_BYTES.min((PREFILL_RATE * duration.as_secs_f64()) as u64) } else { 0 };
         let count = bytes as usize / self.source.mean_bytes() / producers.max(partitions);
 
-        // Durable partitions start at different batches, or a journal would get the same one many times in a row.
-        let writers = if self.lane.job.is_durable() { producers.max(partitions) } else { producers };
-        let stride = (self.source.len() / writers).max(1);
-        let first =
-            |partition: usize| if writers > producers { partition * stride } else { producer * stride };
-        let own = (producer % partitions..partitions).step_by(producers);
-        own.map(|partition| (partition, first(partition)..first(partition) + count)).collect()
+        let batches = |partition| {
+            let first = self.first_batch(producer, partition);
+            (partition, first..first + count)
+        };
+        (producer % partitions..partitions).step_by(producers).map(batches).collect()
+    }
+
+    /// Returns the index in the source at which a producer starts in a partition.
+    ///
+    /// Durable partitions start at different batches, or a journal would get the same one many times in a row.
+    pub(super) fn first_batch(&self, producer: usize, partition: usize) -> usize {
+        let Workload { producers, partitions, .. } = self.lane.job.workload;
+        let (index, count) = if self.lane.job.is_durable() && partitions > producers {
+            (partition, partitions)
+        } else {
+            (producer, producers)
+        };
+        index * (self.source.len() / count).max(1)
     }
 }

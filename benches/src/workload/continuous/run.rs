@@ -121,8 +121,8 @@ impl Continuous {
 
     fn record_trend_and_reads(&mut self, recording: &mut Recording) {
         let workload = &self.load.lanes[0].job.workload;
-        let syncs_in_background =
-            self.load.subject == Subject::Store && matches!(workload.sync, SyncPolicy::Interval(_));
+        let syncs_in_background = (self.load.subject == Subject::Store || self.load.has_sync_thread)
+            && matches!(workload.sync, SyncPolicy::Interval(_));
         if workload.rate.is_some() && !syncs_in_background {
             self.recorder.record_trend(recording.timelines[0].trend);
         }
@@ -191,6 +191,14 @@ impl Continuous {
                 team.spawn(scope, move |_| Follower::follow(&mut *follower, done))
             };
             let following = followers.into_iter().map(spawn_follower).collect::<Result<Vec<_>, _>>()?;
+            let mut syncing = Vec::new();
+            for (lane, topic) in layout.iter().enumerate().filter(|_| self.load.has_sync_thread) {
+                let SyncPolicy::Interval(interval) = topic.lane.job.workload.sync else { continue };
+                let (running, ended) = mpsc::channel();
+                let sync =
+                    move |_| sync_at_intervals(interval, &ended, || topics.sync_all(lane, topic.dirs.len()));
+                syncing.push((running, team.spawn(scope, sync)?));
+            }
 
             let series = monitor::observe(layout, schedule, team.start(), &rolled, &stopped);
             drop(rolled);
@@ -198,6 +206,10 @@ impl Continuous {
             let written = writers.into_iter().map(|lane| lane.into_iter().map(join).collect());
             let written = written.collect::<Result<Vec<Vec<_>>, BenchError>>()?;
             drop(writing);
+            for (running, thread) in syncing {
+                drop(running);
+                join(thread)?;
+            }
 
             let mut delays = Vec::from_iter(tailing.map(join).transpose()?);
             for follower in following {
@@ -216,6 +228,18 @@ impl Continuous {
             device,
         })
     }
+}
+
+/// Calls `sync` after each `interval`, until the sender of `ended` is dropped.
+fn sync_at_intervals(
+    interval: Duration,
+    ended: &mpsc::Receiver<()>,
+    sync: impl Fn() -> Result<(), BenchError>,
+) -> Result<(), BenchError> {
+    while ended.recv_timeout(interval) == Err(mpsc::RecvTimeoutError::Timeout) {
+        sync()?;
+    }
+    Ok(())
 }
 
 impl Work for Continuous {

@@ -53,7 +53,7 @@ impl Session {
         let topics: Box<dyn Topics> = match load.subject {
             Subject::Log => Box::new(Logs::open(backend, &layout)?),
             Subject::Store => Box::new(StoreTopics::open(backend, dir.path(), &layout)?),
-            Subject::Bare => Box::new(BareTopics::open(backend, &layout)?),
+            Subject::Bare => Box::new(BareTopics::open(backend, &layout, load.has_sync_thread)?),
             Subject::BareJournaled => Box::new(JournaledTopic::open(dir.path(), &layout[0], duration)?),
         };
 

@@ -135,12 +135,18 @@ impl StoreTopics {
                 config.retention_bytes(topic.retention_bytes)
             };
             let values = values(&topic.source)?;
+            let first_record =
+                |partition| values.iter().cycle().take(topic.first_batch(0, partition)).map(Vec::len).sum();
+            let lookups = || {
+                Lookups::new(workload, values.concat(), (0..workload.partitions).map(first_record).collect())
+            };
+            let lookups = topic.lane.job.has_reads().then(lookups);
             let handle = store.topic_with(&topic.name, config)?;
             lanes.push(StoreLane {
                 partitions: handle.partitions(),
                 topic: handle,
                 epoch: topic.lane.job.has_consumers().then(Instant::now),
-                lookups: topic.lane.job.has_reads().then(|| Lookups::new(workload, values.concat())),
+                lookups,
                 values,
                 keys: map_records(&topic.source, |key, _| key.map(<[u8]>::to_vec))?,
                 keyed: compacted.then(AtomicU64::default),
