@@ -20,6 +20,7 @@ pub type Task = Box<dyn FnOnce() + Send>;
 ///
 /// A log submits tasks after releasing its writer lock, so a scheduler may run them inline. The default scheduler runs
 /// delayed tasks concurrently. The other schedulers of this crate run them one at a time, in order of due time.
+/// A custom scheduler also decides where the syncs of a log's tasks run.
 pub trait Scheduler: fmt::Debug + Send + Sync {
     /// Runs `task` after `delay_ms` milliseconds, or as soon as possible for 0. `name` identifies the task in
     /// log messages.

@@ -5,6 +5,7 @@
 mod environment;
 mod headlines;
 mod module_layers;
+mod promises;
 mod public_surface;
 mod publishing;
 mod test_names;

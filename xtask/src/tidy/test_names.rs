@@ -27,6 +27,10 @@ pub(super) fn check(files: &[(&Path, String)], found: &mut Vec<String>) {
             found.push(format!("{}: the test {span} does not exist", file.display()));
         }
     }
+
+    // The table of promises holds only tests, so a short name must exist too.
+    let is_module = |name: &str| name.ends_with("::") && is_known(name, &words, &modules);
+    super::promises::check(files, |name| words.contains(name) || is_module(name), found);
 }
 
 fn test_names(source: &str) -> impl Iterator<Item = &str> {

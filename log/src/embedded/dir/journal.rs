@@ -67,7 +67,8 @@ impl LogDir {
     ///
     /// One sync of the [journal](crate::LogDirOptions::journal_bytes) covers them, the earlier records of their logs, and those of
     /// `logs`. A log with more than 256 KiB of earlier records is flushed first. The buffered records may take 11 MiB
-    /// in total. Nothing else may append to the writers' logs during the call.
+    /// in total. Nothing else may append to the writers' logs during the call. The first call after an open needs two free
+    /// inodes, for the journal.
     ///
     /// # Errors
     /// Those of [`BatchWriter::flush`] and [`Log::flush`], and [`Error::InvalidArgument`] without a journal or a topic

@@ -55,7 +55,7 @@ pub struct SealedSegment {
 }
 
 impl SealedSegment {
-    /// Returns the segment.
+    /// Returns the segment. Use it only to read, because a write can harm the records of a later open of the log.
     pub fn segment(&self) -> &Arc<Segment> {
         &self.segment
     }
