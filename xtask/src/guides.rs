@@ -21,11 +21,10 @@ struct Shelf {
 
 const SHELVES: &[Shelf] = &[
     Shelf { folder: "io-backends", pages: &["custom-backends"] },
-    Shelf { folder: "log", pages: &["replication", "loom", "recovery", "topic-configuration"] },
+    Shelf { folder: "log", pages: &["log-guide", "replication", "loom", "topic-configuration"] },
     Shelf { folder: "repair", pages: &["repair"] },
-    Shelf { folder: "cleaner", pages: &["compaction"] },
-    Shelf { folder: "store", pages: &["store-guide", "lost-files", "moving-to-a-broker"] },
-    Shelf { folder: "archive", pages: &["archive", "archive-reference"] },
+    Shelf { folder: "store", pages: &["store-guide", "operating", "moving-to-a-broker"] },
+    Shelf { folder: "archive", pages: &["archive"] },
     Shelf { folder: "forward", pages: &["forwarding"] },
 ];
 
@@ -112,12 +111,12 @@ fn in_rustdoc(shelf: &Shelf, target: &str) -> String {
 mod tests {
     use super::*;
 
-    const SHELF: Shelf = Shelf { folder: "store", pages: &["lost-files"] };
+    const SHELF: Shelf = Shelf { folder: "store", pages: &["log-guide"] };
 
     #[test]
     fn no_link_leads_to_a_missing_page() {
         for (target, expected) in [
-            ("lost-files.md#limits", "crate::guides::lost_files#limits"),
+            ("log-guide.md#limits", "crate::guides::log_guide#limits"),
             ("cli.md#x", "#file 'docs/cli.md in the repository'"),
             ("../store/README.md", "crate"),
             ("../x.rs", "#file 'x.rs in the repository'"),

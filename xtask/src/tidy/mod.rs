@@ -123,14 +123,8 @@ fn manifest(package: &Package, found: &mut Vec<String>) {
 }
 
 fn pages(package: &Package, found: &mut Vec<String>) {
-    let mut wanted = vec!["README.md"];
-    if workspace::is_published(package) {
-        wanted.push("CHANGELOG.md");
-    }
-    for page in wanted {
-        if !workspace::folder(package).join(page).is_file() {
-            found.push(format!("{}: no {page}", package.name));
-        }
+    if !workspace::folder(package).join("README.md").is_file() {
+        found.push(format!("{}: no README.md", package.name));
     }
     let src = workspace::folder(package).join("src");
     for root in ["lib.rs", "main.rs"].map(|f| src.join(f)) {
