@@ -11,6 +11,9 @@
 //!
 //! While any log waits, the other compacted logs join the backlog as soon as they become eligible. The share also grows
 //! if the waiting logs are large compared with the free space.
+//!
+//! For example, a log of 768 MiB has a room of 960 MiB. Once 640 MiB have been appended during its round, the cleaner has its largest
+//! share. At 800 MiB, a store takes at most 100 MB/s for each compacted partition, and at 940 MiB about 7 MB/s. No setting controls this.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -5,6 +5,9 @@
 //!
 //! The file has an entry for every log, so rounds in quick succession share a write. A checkpoint that lags only repeats work.
 //!
+//! A checkpoint outside its log's range is reset to the log start offset. The file is raised only once the segments below that offset are
+//! inactive and durable.
+//!
 //! Source: Kafka `LogCleanerManager.updateCheckpoints`, `OffsetCheckpointFile`.
 
 use std::cell::LazyCell;

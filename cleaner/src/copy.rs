@@ -1,5 +1,8 @@
 //! The second pass of a round: copies segments without their obsolete records.
 //!
+//! A batch that needs no change is copied byte for byte. The last batch of each producer and the batch that ends at the high watermark keep
+//! their headers, even without records.
+//!
 //! Source: Kafka `Cleaner.cleanSegments`, `cleanInto`.
 
 use std::collections::HashMap;

@@ -3,6 +3,10 @@
 //! Sections are bounded by offsets, but sizes count whole segments. A segment split by the first dirty offset
 //! counts as both clean and cleanable. The active segment is never cleanable.
 //!
+//! The cleanable section ends before the first segment that is active, contains the last stable offset, or has records newer than
+//! `min.compaction.lag.ms`. A log is eligible if `cleanable / (clean + cleanable)` exceeds `min.cleanable.dirty.ratio`, or if it has
+//! cleanable data and a dirty record is older than `max.compaction.lag.ms`.
+//!
 //! Source: Kafka `LogCleanerManager.cleanableOffsets`, `calculateCleanableBytes`, `maxCompactionDelay`; `LogToClean`.
 
 use std::ops::Range;

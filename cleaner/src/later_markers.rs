@@ -2,6 +2,8 @@
 //!
 //! The map treats their records as committed unless a transaction index lists them. That index belongs to the segment
 //! of the marker, so only the marker shows that it is lost.
+//!
+//! Damage before such a marker fails the round, because it could hide an abort.
 
 use std::collections::HashSet;
 use std::ops::Range;

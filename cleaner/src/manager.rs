@@ -3,6 +3,9 @@
 //! One mutex guards the shared state and is not held during a round. A round checks for an abort before each
 //! read. Callers pause a log before truncating or removing it, and resume it afterwards.
 //!
+//! A partition whose round fails is skipped for `retry_ms`, and the others continue. If descriptors, memory or disk space were lacking, or
+//! another round was running on the log, it is retried in the next pass. Retention continues during a round.
+//!
 //! Source: Kafka `LogCleanerManager`, `LogCleaner`.
 
 mod dir_events;

@@ -21,6 +21,8 @@ pub enum NullKey {
 pub struct CleanerOptions {
     /// The memory budget of the offset map in bytes (`log.cleaner.dedupe.buffer.size`). Must fit at least one
     /// key after applying `load_factor`. Default: 134217728.
+    ///
+    /// Each key takes 24 bytes. The first round after an open can take an eighth more than the budget.
     pub map_bytes: usize,
     /// The fraction of the offset map that a round may fill (`log.cleaner.io.buffer.load.factor`). Must be
     /// strictly between 0 and 1. Default: 0.9.

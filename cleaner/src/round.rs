@@ -4,6 +4,10 @@
 //! An interrupted round leaves a valid, partly cleaned log. A completed one has its end offset stored in the
 //! checkpoint.
 //!
+//! Both passes verify the checksum of every batch that they read. If the map fills, the round covers a shorter range, and the next one
+//! continues from there. If disk space is short, the round first drops the segments that have only obsolete records, and a merge takes at
+//! most an eighth of the free space. Each swap is atomic: recovery yields the old segments or the new ones.
+//!
 //! Source: Kafka `Cleaner.doClean`.
 
 use std::fmt;
@@ -187,7 +191,8 @@ impl Cleaner {
     /// # Errors
     /// - [`Error::Log`] with [`Busy`](kseg_log::Error::Busy) during another round on the same log.
     /// - [`Error::Range`] if the dirty range ends before it starts.
-    /// - [`Error::Corrupt`] or [`Error::Rebuild`] if a batch cannot be decoded or re-encoded.
+    /// - [`Error::Corrupt`] or [`Error::Rebuild`] if a batch cannot be decoded or re-encoded. If its codec is disabled, the source is
+    ///   `DecodeError::CodecDisabled`.
     /// - [`Error::UnindexedAbort`] if the index of an aborted transaction in the dirty range is lost.
     /// - [`Error::Log`], [`Error::Segment`] or [`Error::Io`] if storage fails.
     /// - Any error returned by `pace`.

@@ -1,4 +1,7 @@
 //! The free disk space, and how a lack of it makes logs eligible earlier.
+//!
+//! If the writers have less space left than the logs have cleanable bytes, `min.cleanable.dirty.ratio` is divided by eight. Once appends
+//! fail, any cleanable byte is enough, and the directory's compacted logs of at least 64 KiB are rolled first.
 
 use kseg_log::Log;
 

@@ -1,8 +1,8 @@
 //! Writes, syncs and swaps in compacted segments, on the calling thread or on a writer thread.
 //!
 //! A swap costs three directory syncs regardless of its size, so groups accumulate until their output is as
-//! large as one segment. They are swapped in earlier if that frees much space, or if the disk is short of it. After a crash, `kseg-log` uses the swap's segment list to distinguish it from the
-//! next, unfinished copy.
+//! large as one segment. They are swapped in earlier if that frees 64 MiB, or anything on a nearly full disk. After a crash,
+//! `kseg-log` uses the swap's segment list to distinguish it from the next, unfinished copy.
 
 use std::time::SystemTime;
 

@@ -1,4 +1,32 @@
-//! File headers and frames as bytes. The README describes the layout.
+//! File headers and frames as bytes. All integers are big-endian, and the numbers in parentheses are sizes in bytes.
+//!
+//! | Part | Contents |
+//! |---|---|
+//! | First 4096 bytes | Two copies of the header, at positions 0 and 2048 |
+//! | Header | `ksegjrnl`, version 1 (4), generation (8), random salt (8), CRC-32C (4) |
+//! | Optional extent at 1024 | Salt (8), a position that durable frames have reached (8), a durable file length (8), CRC-32C (4) |
+//! | Frame header | Salt (8), position in the file (8), end of the previous generation (8), payload length (4), checksum (4) |
+//! | Frame payload | Entries, each with its length (4). Zeros follow up to a multiple of 4096 bytes. |
+//!
+//! A frame's checksum is the CRC-32C of its other header fields and its payload.
+//!
+//! `kseg-journal.mark` exists while a `Journaled` has a journal. It has two slots of 512 bytes, which are overwritten in turn. Their
+//! record is version 1 (1), the generation and salt of the active file and of the other one (8 each), and the position of the last frame
+//! or 0 (8). It is written after the frame's sync and before its entries are applied, without a sync of its own. The version alone means
+//! that the target has all entries durably. That record precedes the removal of the journal.
+//!
+//! A checkpoint frees a file by giving it a new generation and salt, so old frames do not match. A frame is written only after the
+//! previous one is synced, and shares no block with it. A frame header therefore proves that all earlier frames were durable.
+//!
+//! If the backend prefers it, as with `+direct` and `uring`, a frame is written with one write-through call instead of a write and a sync.
+//! A commit that also writes zeros or the extent still syncs.
+//!
+//! A commit updates the extent after the file has grown and after every 64 KiB of frames, and so does `close`. A file has an extent only
+//! while the other one exists.
+//!
+//! `remove` clears the extent of the file with the newest entries, durably removes the other file, and then removes the first. If the
+//! disk is too full to clear the extent, it renames that file over the other. A single file whose generation lacks the parity of its name
+//! is therefore not damage.
 
 use std::ops::Range;
 

@@ -37,6 +37,27 @@ const KEPT_BUFFER_MAX: usize = 1 << 20;
 ///
 /// It excludes other writers until it is closed or dropped.
 /// Dropping it leaves the files as a crash would. Use [`remove`](crate::remove) to delete them.
+///
+/// An entry is replayed whole or not at all, in commit order. Outside Linux, reading the journal in the writer's process releases the
+/// lock that excludes other processes.
+///
+/// # Steps
+///
+/// `sync` is a closure that syncs your files.
+///
+/// | Step | Call |
+/// |---|---|
+/// | Start | `replay`, sync your files, `remove`, then `Journal::create`. |
+/// | Make a change durable | Write it to your own file without a sync, then `commit` an entry that describes it. |
+/// | `commit` returns `Error::Full` | Call `checkpoint(sync)` and commit again. If you only sync your file, a replay can undo the change. |
+/// | `needs_checkpoint` returns `true` | Call `recycle(sync)`, usually on another thread. `recycle_after` makes this happen earlier. |
+/// | `needs_zeros` returns `true` | Call `write_zeros` on another thread. Otherwise a later commit extends the file, and takes longer. |
+/// | Change or delete data without an entry | Call `checkpoint(sync)` first, so that a replay cannot bring it back. |
+/// | One of your files cannot be synced | `retain` replaces all entries with those that you still need. |
+/// | `commit` returns `Error::Removed` | Sync your files, `close`, then `remove`. Another program has removed or replaced a file. |
+/// | Detect the loss of both files | Store a `mark` elsewhere, and call `Mark::find_lost_file` before a replay. |
+/// | Read it from another process | `Follower::poll` returns the new entries and any damage. |
+/// | Stop | `close`, sync your files, then `remove`. |
 #[derive(Debug)]
 pub struct Journal {
     backend: Arc<dyn Backend>,

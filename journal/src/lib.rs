@@ -12,7 +12,7 @@
 //! | Detect and describe a loss | [`Mark`], [`Event`] |
 //! | Read from another process | [`Follower`], [`Location`] |
 //!
-//! The README lists the steps for a [`Journal`], the limits of damage detection, and the file format.
+//! The page of [`Journal`] lists the steps to run yourself. The README has the limits of damage detection.
 #![forbid(unsafe_code)]
 
 mod append;

@@ -11,7 +11,7 @@ pub struct SegmentConfig {
     /// (`index.interval.bytes`). Default: 4096.
     pub index_interval_bytes: u32,
     /// The maximum size of an index file in bytes, rounded down to whole entries (`segment.index.bytes`).
-    /// Default: 10 MiB.
+    /// Default: 10 MiB. Minimum: 12.
     pub index_size_max: u32,
     /// The initial length of a new `.log` file in bytes. Default: `None`, which corresponds to
     /// `preallocate=false`.

@@ -5,6 +5,14 @@
 //!
 //! A file with unsynced changes is synced before its descriptor is closed. After a failed sync it stays open, so that the
 //! next append or flush reports the error.
+//!
+//! | Kept open | Bound for the process |
+//! |---|---|
+//! | The `.log` files of inactive segments | `ulimit -n` / 8, up to 16,384 |
+//! | The indexes of inactive segments | 16,384 segments |
+//! | Index files that are written repeatedly | `ulimit -n` / 64 descriptors, or twice that with direct I/O |
+//!
+//! Other files are reopened on demand. A file that a `FileRegion` holds stays open, and so does an active segment, unless it is lean.
 
 mod queue;
 

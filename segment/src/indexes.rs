@@ -5,6 +5,10 @@
 //!
 //! An offset index that lacks a few entries is not rebuilt. That only slows lookups, and a correct index can be short after
 //! a reopen or truncation.
+//!
+//! New entries are written in blocks of 3 KiB, and at the latest by `write_indexes`, `seal` or `close`. Until then the file lags, which
+//! only makes another process scan a little further. At a store's interval of 1 KiB, a time index of 10 MiB can be full from about 900 MB
+//! on, which rolls its segment early.
 
 pub(crate) mod blocks;
 pub(crate) mod cell;

@@ -77,6 +77,10 @@ impl RollingLog {
     /// A segment grows to at most `segment_bytes`, and a larger batch gets a segment of its own. The log locks `dir`, and shares
     /// a lock on the file `.lock` in its parent.
     ///
+    /// Bytes that a failed sync missed are written again. Without a valid `kseg-rolling-checkpoint`, the call checks that the segments have
+    /// no gap, and writes that file again. Unrelated files, such as `20270101.log`, are ignored. `kseg-log` refuses the same losses as this
+    /// call, and their repair keeps the later records and the end offset.
+    ///
     /// # Errors
     /// - [`Error::InvalidArgument`] if `segment_bytes` is 0 or above [`MAX_SEGMENT_SIZE`], or if `dir` has state of Kafka or
     ///   `kseg-log` that this type would not maintain.
@@ -264,6 +268,8 @@ impl RollingLog {
     ///
     /// [`Batch::verify`] and [`Batch::records`] verify its checksum. The caller skips any records below `offset`. Up to eight
     /// sequential scans are buffered.
+    ///
+    /// A damaged header hides the batches up to the next index entry, and a wrong length can hide the rest of its segment.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if no segment has the offset, as after the removal of a file. [`Error::Corrupt`] if the

@@ -1,6 +1,9 @@
 //! A simulation of a `Log` with the cleaner, through their public API alone. `docs/simulation.md` describes it.
 //!
 //! Each seed has several lives of a process. In each, two threads make random calls until a fault or a random end.
+//!
+//! Each time its simulated process ends, the driver flips a bit in a copy of the files, and checks that a repair loses only the damaged
+//! batch. It also damages or removes a file in such a copy, and requires all synced records or an error.
 
 mod calls;
 mod losses;

@@ -1,4 +1,10 @@
 //! A single Kafka broker on `kseg-log`, with a thread for each connection.
+//!
+//! `--backend` selects the I/O backend, such as `uring+direct`. Ctrl-C shuts the broker down cleanly. The `kseg` tool can read the
+//! directory while the broker runs.
+//!
+//! No replica could restore a record, so a roll waits for the sync of its segment. The default backend bounds the unwritten data, which
+//! keeps that sync short.
 
 #![forbid(unsafe_code)]
 

@@ -2,6 +2,9 @@
 //!
 //! The segments alone cannot show whether an invalid batch is damage or the remains of a crash, or whether a file was lost or
 //! deleted. The claim may lag behind them, but never has more than is durable. `docs/on-disk-format.md` describes the format.
+//!
+//! Each flush overwrites the file without another sync. A roll, a deletion, a truncation and a close sync it. On a full copy-on-write disk,
+//! a deletion can empty it.
 
 use std::io::ErrorKind;
 use std::path::Path;

@@ -2,6 +2,18 @@
 //!
 //! A seed has several terms. In each, all roles run at once, and one node can meet a fault. That node then restarts, and an
 //! election follows. A third of the seeds have a single node from `LogDir::open_unreplicated` instead.
+//!
+//! A seed selects the following:
+//!
+//! - Nodes: A leader and a follower, or one node without replicas. A scheduler can be too busy to run its tasks.
+//! - Clients: Plain, idempotent and transactional producers with retries and compression, and both kinds of committed readers on each node.
+//! - Replication: Fetches of several batches, a follower that is away, and an election with truncation by epoch after each restart.
+//! - Cleanup: Rolls, retention, deletions, compaction and checkpoints, next to all of these.
+//! - Faults: Power loss, a kill, also during an open, a full disk, a failed sync, and lost transaction indexes, snapshots and epoch files.
+//!
+//! The last stable offset must reach the first open transaction or the high watermark, with one exception. Once compaction has removed a
+//! marker, that transaction looks like the start of its producer's next one. While a transaction is open, the last stable offset may then
+//! be lower.
 
 #[macro_use]
 mod report;
