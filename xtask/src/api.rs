@@ -1,6 +1,9 @@
 //! `cargo xtask api`: measures the public surface of the published crates.
 //!
 //! The surface is read from the source, so the task needs no build and no nightly toolchain.
+//!
+//! All features count as enabled. A function is a free function, an inherent `pub fn`, or a method that a trait declares. It is documented
+//! if a path without `internal` and without `#[doc(hidden)]` leads to it.
 
 mod attributes;
 mod macros;

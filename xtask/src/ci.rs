@@ -67,7 +67,7 @@ const STEPS: &[Step] = &[
     },
     Step {
         name: "upgrade",
-        about: "the latest release's programs run after the changelogs' upgrade steps",
+        about: "the latest release's programs run after the changelog's upgrade steps",
         run: |c| upgrade::check(&c.workspace),
     },
     Step { name: "clippy", about: "clippy, warnings denied, all targets and features", run: clippy },

@@ -77,7 +77,7 @@ enum Task {
         #[arg(long, required = true)]
         dry_run: bool,
     },
-    /// Run replay operations from stdin and print the responses (see xtask/kafka/README.md)
+    /// Run replay operations from stdin and print the responses (see xtask/src/replay/protocol.rs)
     Replay(replay::Args),
     /// Benchmark kseg against other logs, SQLite and Kafka
     Rivals(rivals::Args),

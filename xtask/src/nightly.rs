@@ -2,6 +2,22 @@
 //!
 //! All parts run even if one fails, and failures are reported at the end. `--only` and `--night` select parts, and
 //! `--percent` shortens them. A part that this machine cannot run is listed at the end too.
+//!
+//! `--percent 2` samples these parts, with another seed in each run. The others run in full.
+//!
+//! - `tests`: 256 cases per property, 1 random pattern per power loss. In full: 4,096 and 50.
+//! - `simulation`: 200 seeds of each kind of store, 40 of each progress phase, and 20 of each other driver. In full: 10,000, 2,000 and
+//!   1,000.
+//! - `kills`: 40 kills of the tool, and 4 on each backend. In full: 2,000 and 200.
+//! - `scenarios`, `damage`, `doctor`: 20 random scenarios, 2 seeds and 1 broker, 4 nodes. In full: 1,000, 100 and 3, 200.
+//! - `fleet`: 100 sources. In full: 1,000.
+//! - `features`: each feature of the lowest crates, and one in 50 combinations. In full: every combination.
+//! - `scale`: 512 MiB of unique keys. In full: 8 GiB.
+//! - `fuzz`: 12 s per target. In full: 10 minutes.
+//! - `bench`: verifies the results. In full: also prints the figures.
+//! - `mutants`: with `--night`, about 8 changes. In full: about 2,400, each of which takes minutes.
+//!
+//! Tests are built with the `nightly` profile, which is optimized but keeps debug assertions and overflow checks.
 
 mod mutants;
 mod references;

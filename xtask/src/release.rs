@@ -1,4 +1,20 @@
 //! `cargo xtask release --dry-run`: tests the packages as their users would. Nothing is published.
+//!
+//! The task clones the last commit into a temporary directory, packages every crate, and replaces crates.io with a local registry of those
+//! packages and their locked dependencies. It then checks the following:
+//!
+//! - Licenses: `deny.toml` allows the license of every dependency. The nightly part `advisories` checks for security advisories.
+//! - README examples: Each Rust example runs twice in a new project that depends only on its crate. That of `kseg-forward` is only built.
+//! - Packaged tests: The tests and examples of `kseg-segment`, `kseg-log`, `kseg-repair`, `kseg-cleaner`, `kseg-store` and `kseg-archive`
+//!   pass `cargo check`.
+//! - Install from the packages: `cargo install --locked` installs both programs, `kseg` appends, reads, verifies and archives records, and
+//!   `kseg-bench --tiny` writes a report.
+//! - Install from Git: The same works with `--git` and the clone's `file://` URL.
+//!
+//! The builds are unoptimized. The README examples are built together, so Cargo merges their features; the nightly part `features` checks
+//! each crate alone. CI checks the licenses and packages every crate without building it.
+//!
+//! Some tests of `kseg` and `kseg-bench` read files elsewhere in the repository, so they pass only in a checkout.
 
 pub(crate) mod debug_build;
 pub(crate) mod readme;

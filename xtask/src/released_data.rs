@@ -1,4 +1,27 @@
 //! Tests that a data directory written by a release still opens. `compatibility/generate` defines its contents.
+//!
+//! `compatibility/` has these archives, each with its generators and its data:
+//!
+//! - `c5a4a6d`: `generate`. A data directory with every codec and an interrupted segment swap.
+//! - `7cae658`: `generate_store.rs`. A closed and a crashed store.
+//! - `5750bfb`: `generate_version_2.rs`. A closed store, a killed one, and one whose last records and transactions are only in the journal
+//!   after a simulated power loss. Each has `kseg-log-start` and overflow positions. Also a store with `kseg-topics.changes`, a backup, and
+//!   an archive with its store and offloaded segments.
+//! - `f5199a0`: `generate_version_3.rs`, `generate_progress.rs`. A closed store and a killed one with tails in the journal, both with
+//!   `kseg-resume`. Also a backup, an archive with history and its store, and a partly forwarded store with the records of its progress
+//!   topic.
+//! - `5ada60c`: `generate_version_4.rs`, `generate_forwarded.rs`. A closed store and a killed one whose deletions are only in the journal,
+//!   both with `kseg-manifest`. Also a backup, an archive with its store, and a partly forwarded store with `kseg-forwarded` and the
+//!   records of its own and the shared progress topic.
+//! - `2129409`: `generate_version_4.rs`. The same without the forwarded store. The manifests have the directory's identity.
+//! - `57a32dc`: `generate_version_4.rs`, `generate_markers.rs`. The same with `kseg-positions.copy`. Also a store with `kseg-damaged`, and
+//!   one that was killed with `kseg-deleting`.
+//! - `f6e94fd`: `generate_version_4.rs`, `generate_standalone.rs`. The stores of `2129409`, a closed `RollingLog` with its checkpoint, and
+//!   a killed `Log` with stamped indexes.
+//! - `ba0932a`: `generate_version_4.rs`, `generate_replica.rs`. The stores of `2129409`, and a `LogDir` with a stored topic id that was
+//!   killed before the sync after a roll.
+//! - `9fff39a`: `generate_defaults.rs`. Logs, directories, a `RollingLog`, a `Journaled` and a store, each closed and killed. One log has
+//!   the gaps of a compaction.
 
 mod defaults;
 mod markers;

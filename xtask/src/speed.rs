@@ -1,4 +1,9 @@
 //! `cargo xtask speed`: compares the hot paths of two revisions in paired rounds, and fails on a clear loss.
+//!
+//! The task builds `speed/probe.rs` against both revisions, and runs its flushes, appends, commits, stream, lookups and scans in 20 paired
+//! rounds of 0.4 s. In rounds of 5 s, it also compares the p99 of a durable producer that writes 25 MB/s to 100 partitions.
+//!
+//! To see it fail, pass `--candidate 57a32dca --baseline .`, because that commit has a slow `Log::flush`.
 
 #[path = "../../benches/src/rounds.rs"]
 mod rounds;

@@ -1,4 +1,11 @@
-//! Checks that the latest release's programs work after the changelogs' upgrade steps, and after no other change.
+//! Checks that the latest release's programs work after the changelog's upgrade steps, and after no other change.
+//!
+//! The programs are stored in an archive, because a checkout may lack the history. This command made it:
+//!
+//! ```text
+//! git archive -o xtask/compatibility/9fff39a-programs.tar.gz 9fff39ad README.md examples \
+//!     ':(glob)*/examples/**' ':(glob)*/README.md' ':!benches/README.md' ':!cli' ':!docs' ':!xtask'
+//! ```
 
 mod edits;
 
@@ -78,7 +85,7 @@ const FORWARDERS: &[&str] = &["forward/README.md#0", "forward/examples/offline_p
 
 /// Runs the programs that need only the build of the workspace's tests. Reports all failures.
 pub(crate) fn check(workspace: &Workspace) -> Outcome {
-    let root = upgraded_programs(workspace)?;
+    let root = upgraded_programs()?;
     let build = DebugBuild::for_tests(workspace)?;
 
     let mut failures = Vec::new();
@@ -101,7 +108,7 @@ pub(crate) fn check(workspace: &Workspace) -> Outcome {
 
 /// Checks the programs that have large dependencies of their own.
 pub(crate) fn check_large_examples(workspace: &Workspace) -> Outcome {
-    let root = upgraded_programs(workspace)?;
+    let root = upgraded_programs()?;
     let examples = root.path().join("examples");
 
     let build = DebugBuild::with_features(workspace, "kseg/forward")?;
@@ -124,16 +131,14 @@ pub(crate) fn check_large_examples(workspace: &Workspace) -> Outcome {
 }
 
 /// Unpacks the release's programs, and applies the edits.
-fn upgraded_programs(workspace: &Workspace) -> Result<TempDir, String> {
-    let mut changes = Vec::new();
-    for package in workspace.packages.iter().filter(|package| workspace::is_published(package)) {
-        let changelog = shell::text(&workspace::folder(package).join("CHANGELOG.md"))?;
-        changes.extend(changelog.split(&format!("\n## {RELEASE}")).next().map(str::to_owned));
-    }
+fn upgraded_programs() -> Result<TempDir, String> {
+    let changelog = shell::text(&workspace::root().join("CHANGELOG.md"))?;
+    let heading = format!("\n## {RELEASE}");
+    let changes = changelog.split(&heading).next().unwrap_or_default();
 
     let root = shell::unpack(&workspace::root().join(ARCHIVE))?;
     let edits = shell::text(&workspace::root().join(EDITS))?;
-    edits::apply(&edits, &changes, root.path()).map_err(|error| format!("{EDITS}: {error}"))?;
+    edits::apply(&edits, changes, root.path()).map_err(|error| format!("{EDITS}: {error}"))?;
     Ok(root)
 }
 

@@ -1,4 +1,17 @@
 //! Changing and removing the store's files, and working out which records that can cost.
+//!
+//! Each kind of damage can destroy the following:
+//!
+//! - A bit of a segment: Its batch.
+//! - A shortened, zeroed or removed segment: Its batches from there on, and those that the running process still appends to it.
+//! - Either of these, with `truncate_corrupt`: Also the later records of the partition.
+//! - A bit of the journal: The records, positions and deletions of its frame.
+//! - A shortened, zeroed or removed journal file: Its frames from there on, and the later commits of the running process.
+//! - Both journal files of a crashed store, alone or with the manifest or its seal: All frames.
+//! - Any other file: No record.
+//!
+//! A report may also name compacted offsets, and writes that a crash interrupted. A transaction must be whole unless its own records were
+//! damaged. Only calls that use a damaged topic or shared file may fail with `Corrupt`. A repair must succeed, and `verify` must then pass.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -2,6 +2,13 @@
 //!
 //! A call that overlaps a read, fails or is cancelled may or may not have taken effect. The model therefore holds bounds
 //! and sets of values, which each recovery narrows to the state that it finds.
+//!
+//! These rules apply to positions, settings and copies:
+//!
+//! - A consumer's position changes only when a call changes it. After damage it may move back, and `position_losses` then names it.
+//! - A topic keeps its limits, or `lost_settings` names it.
+//! - A plain copy of a running store has each durable record, or lists it in its `losses`. It opens without a repair unless it lacks a
+//!   folder, the journal, or records that others follow. Only a backup must have whole transactions.
 
 mod losses;
 mod partition;

@@ -1,4 +1,18 @@
 //! The configuration and the steps that a seed selects.
+//!
+//! Each seed enables a random subset of these choices, so that rare combinations occur often.
+//!
+//! - Configuration: The appender of each backend, durability, codecs, compaction, retention, caps, no or a tiny journal, few descriptors,
+//!   more than 64 partitions.
+//! - Calls: Blocking and async calls from up to four threads, futures that are dropped after any poll, and runs of a few milliseconds.
+//! - Consumers: Any subset of a topic's partitions, each start option, and commits with and without a transaction.
+//! - Other processes: Read-only stores, `verify`, backups, and copies that go file by file. They run between the writer's backend calls, up
+//!   to 100 times slower.
+//! - Faults: Kills, power loss with torn writes, failed syncs, a full disk, no free descriptor, stalls, clock jumps, and changed or removed
+//!   files. They strike at any backend call, also in a recovery or a repair.
+//! - Full disk: A disk of a fixed size, a disk whose free space another process takes, or a copy-on-write disk. On the first, deletions and
+//!   the store's reserve free space. Each is also combined with damage.
+//! - File system: An ordinary one, or a container's image: renaming a folder fails with `EXDEV`, and segments are removed without a rename.
 
 use std::time::Duration;
 

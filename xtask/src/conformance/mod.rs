@@ -3,6 +3,32 @@
 //! A *scenario* is a sequence of replay operations. `golden` checks scenarios against the
 //! recordings in `kafka/`, and also runs in `cargo test`. `live` needs Java and uses Kafka's log classes, its
 //! dump tool and a broker. `differences` lists the deliberate exceptions.
+//!
+//! Each check has this option and requirement:
+//!
+//! - Recordings: `--skip-live`. Every response and file matches Kafka's, apart from the listed differences. Every recorded directory opens
+//!   and reads, with and without recovery.
+//! - Scenarios: `--part scenarios`, `--part random`. The same scenarios, and random ones, match a running Kafka.
+//! - Compaction: `--part same-folder`. Both cleaners produce the same files from a log that Kafka wrote.
+//! - Dump tool: `--part dump-tool`. Kafka's tool finds no errors in kseg's files, and prints the same as `kseg compat dump-log`.
+//! - Round trip: `--part broker`. kseg and a broker take turns reading and appending in one directory, including after SIGKILL. Covers
+//!   every codec, transactions, idempotence, and sparse, trimmed and compacted logs.
+//! - Configuration: `--part broker`. Every key has the value and source that the broker reports, also after changes to topics and defaults,
+//!   and after metadata snapshots.
+//! - Locks: `--part broker`. A broker locks out `LogDir::open_replica` and `Log::open_replica`, and each of them locks out a broker.
+//! - Store: `--part store`. The migration steps move a `kseg-store` directory to two brokers without losing a record or restoring a deleted
+//!   one. Keys map to the same partitions as in the Java producer.
+//! - Repair: `--part repair`. `verify` finds nothing next to a running broker. After SIGKILL, generated damage, `repair` and `trim`, the
+//!   broker serves every undamaged record, and no aborted one under `read_committed`. Each `--seed` runs a third of the cases.
+//! - Doctor: `--part doctor`. `doctor` predicts what a broker does with a randomly damaged node.
+//! - Archive: `--part archive`. A running broker's directory is pushed to an archive and restored, and a broker serves the restored
+//!   records.
+//! - Forwarding: `--part forward`; longer in `nightly`. Java's consumer reads exactly the source's records after kills of `kseg forward`
+//!   and of the broker, after skipped transaction markers, behind a slow link, and over TLS with SCRAM or tokens. Also runs the tests of
+//!   `kseg-forward`. The nightly part `fleet` has three brokers, and `neighbours` adds random transactions, deletions and compaction by
+//!   other clients.
+//! - Tiered storage: `--part tiered`, only if named and in `nightly`. A broker with `LocalTieredStorage` serves its remote segments after
+//!   `repair`, `append`, retention and `trim`, with the configuration known and unknown.
 
 mod broker;
 mod broker_archive;

@@ -1,4 +1,4 @@
-//! `cargo xtask replay`: kseg's implementation of the replay protocol in `kafka/README.md`.
+//! `cargo xtask replay`: kseg's implementation of the replay protocol, which `protocol.rs` specifies.
 //!
 //! Each JSON input line produces one response line. Operations use only public APIs. The clock is manual, and
 //! a scheduled task runs during the operation that makes it due.

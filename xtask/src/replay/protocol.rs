@@ -1,4 +1,146 @@
-//! Request fields, responses and errors of the replay protocol.
+//! The replay protocol: its requests, responses and errors.
+//!
+//! `xtask/kafka/kafka replay` and `cargo xtask replay` read one JSON object per line. They respond with `{"ok": ...}` or
+//! `{"error": CLASS, "message": TEXT}`. Bytes are base64. Apart from error messages and the numbered differences of
+//! `xtask/kafka/differences.md`, both produce the same responses and files.
+//!
+//! In the lists, defaults are in parentheses and `?` marks an optional field. An operation without a result returns `{}`.
+//!
+//! # Operations
+//!
+//! The field `op` names the operation.
+//!
+//! - `reset`: No fields. Abandons all logs, drops pending tasks and resets the clock.
+//! - `open`: `dir` (named topic-partition), `config` (topic keys; use `internal.segment.bytes` below 1 MiB), `clean` (true),
+//!   `recoveryPoint` (0), `logStart` (0), `now`?, `producerExpirationMs` (86,400,000), `maxTransactionTimeoutMs` (900,000), `verification`
+//!   (false), `indexes` (false). Result: same as `state`.
+//! - `use`: `dir`: the open log for the following operations.
+//! - `close`: No fields. Closes the log cleanly.
+//! - `abandon`: No fields. Simulates a crash: no final index entry, trimming or snapshot.
+//! - `append`: `bytes`, `batch` or `marker`; `epoch` (0), `origin` (`client`; or `coordinator`, `replication`, `raft_leader`),
+//!   `transactionVersion` (0), `guard`?. Result: `first`, `last`, `maxTimestamp`, `logAppendTime`, `logStart`, `bytes`, `highWatermark`,
+//!   `given`.
+//! - `follow`: `bytes`, `batch` or `marker`; `epoch`. Result: same as `append`.
+//! - `roll`: `offset`?. Result: `base`.
+//! - `flush`: `force` (false). Result: `recoveryPoint`.
+//! - `highWatermark`: `offset`. Result: `highWatermark`, after clamping.
+//! - `startOffset`: `offset`. Result: `moved`.
+//! - `truncate`: `offset`. Result: `truncated`.
+//! - `truncateFully`: `offset`, `logStart`?.
+//! - `retain`: No fields. Result: `deleted`: the number of segments.
+//! - `config`: `config`: the complete new configuration. Omitted keys get Kafka's defaults.
+//! - `sleep`, `time`: `ms`. Result: `now`.
+//! - `expire`: No fields. Result: `producers`: the number remaining.
+//! - `verify`: `producerId`, `epoch`, `sequence`, `bumps` (false): whether epoch bumps are supported. Result: `guard`: numbered from 0 in
+//!   order of first issue, or null if none is needed.
+//! - `snapshot`: No fields.
+//! - `epoch`: `epoch`, `offset`: the start of a leader epoch.
+//! - `epochEnd`: `epoch`. Result: `epoch` and `offset`, or null.
+//! - `read`: `offset`, `max` (1 MiB), `isolation` (`log_end`; or `high_watermark`, `committed`), `minOne` (true), `records` (false).
+//!   Result: `segment`, `position`, `bytes`, `firstIncomplete`, `crc32c`, `aborted` as `[[producer, first]]`, `batches`.
+//! - `timestamp`: `timestamp`: a time, or -1 for latest, -2 for earliest, -3 for the largest timestamp. Result: `offset`, `timestamp` and
+//!   `leaderEpoch`, or null.
+//! - `aborted`: `from`, `to`. Result: `[[producer, first, last, last stable]]`.
+//! - `state`: `indexes` (true). Result: offsets, `epochs`, `producers`, `segments`.
+//! - `files`: `dir` (the current log). Result: `[{file, size, crc32c}]` for regular files, sorted by name.
+//! - `clean`: `dirty` (log start), `uncleanable` (active segment), `mapBytes` (4 MiB), `ioBuffer` (1 MiB), `maxMessage` (16 MiB),
+//!   `loadFactor` (0.9). Result: `nextDirty`, `bytesRead`, `bytesWritten`, `messagesRead`, `messagesWritten`, `mapMessagesRead`.
+//! - `build`, `marker`, `kraft`: A batch description. Result: `bytes`.
+//! - `describe`: `bytes`. Result: decoded batches.
+//! - `file`: `path`. Result: the contents, decoded by file extension.
+//! - `damage`: `file` or `path`; `length`, `cut`, `grow`, `at` with `bytes`, `remove`, `existing` (false).
+//!
+//! # Errors
+//!
+//! `CLASS` is the simple name of Kafka's exception. A `KafkaStorageException` with a cause reports the cause's class.
+//!
+//! kseg must report the same class, except for artifacts of the JVM, where it only has to fail too. These are `OutOfMemoryError`,
+//! `BufferUnderflowException`, `NegativeArraySizeException`, `SnappyError`, and `IllegalArgumentException` or `IndexOutOfBoundsException`
+//! for a header that is too short for its fields.
+//!
+//! # Time
+//!
+//! - The clock starts at 0 and moves only on request. `time` and the `now` field of `open` set it without running tasks.
+//! - `sleep` advances the clock and runs due tasks in order, each at its due time. These are file deletions, and producer expiry every
+//!   600,000 ms after `open`.
+//! - A task without a delay runs during the operation that causes it: the flush after a roll, a write of the epoch file, or a deletion with
+//!   `file.delete.delay.ms=0`.
+//! - Kafka still runs a pending deletion after `close` or `abandon`. kseg does not (difference 43).
+//! - File modification times come from the real clock, which is later than scenario time (2023). A segment without timestamps therefore
+//!   never expires, and a timestamp lookup stops in it.
+//!
+//! # `append`
+//!
+//! - Offsets are assigned for every origin except `raft_leader`. `highWatermark` is always `NONE`.
+//! - Transactions are verified only if `open` set `verification`. `guard` is a number returned by `verify`.
+//! - For a duplicate, `first`, `last` and `logAppendTime` are the original's offsets and timestamp. `maxTimestamp` and `bytes` describe the
+//!   new batch.
+//! - `given` has the bytes built from `batch` or `marker`, before offsets were assigned, so that kseg can append identical compressed
+//!   bytes. It is empty for a batch without records. It is omitted for a rejected batch, and from 200,000 base64 characters on. All such
+//!   large batches in the recorded scenarios are uncompressed.
+//!
+//! # `read`, `timestamp` and `aborted`
+//!
+//! - In `read`, each batch's `position` is relative to the first byte read. An incomplete last batch is not listed. `aborted` is null
+//!   unless the isolation is `committed`.
+//! - An empty `read` has `crc32c` 0. Its `segment` and `position` locate the requested offset or the log end.
+//! - In `timestamp`, a missing `leaderEpoch` is null, except that queries -5 and -6 return -1.
+//! - `aborted` scans from the segment that contains `from` until an entry's last stable offset reaches `to`. It omits entries that end
+//!   below the log start, but includes that segment's entries that end before `from`.
+//!
+//! # `state`, `files` and `damage`
+//!
+//! - `producers` are sorted by id. Each has `batches` as `[[first sequence, last sequence, first offset, last offset, timestamp]]`, which
+//!   is empty if the producer has no last data offset.
+//! - `segments` have `index` as `[[offset, position]]`, `timeindex` as `[[timestamp, offset]]`, and `aborted` as in the operation of that
+//!   name. Offsets are absolute. `largestTimestamp` is null if no record has a timestamp.
+//! - `state` and `open` open every time index, and with `indexes` every offset index too. This creates missing files at full size, such as
+//!   those of a newly rolled segment.
+//! - Kafka writes `.snapshot` entries in Java hash map order, which affects the checksum in `files` (difference 14).
+//! - `damage` applies `length`, `cut`, `grow` and `at` in that order. Added bytes are zeros, and a negative `at` counts from the end. A
+//!   missing file is created unless `existing` is set. A missing directory is an error.
+//!
+//! # `clean`
+//!
+//! `clean` runs one cleaning round. It does not select a log or write a checkpoint (`nextDirty` is the value it would write). It ignores
+//! the last stable offset and `cleanup.policy`. The high watermark decides only which emptied batch keeps its header.
+//!
+//! - `uncleanable` is rounded down to a segment's base offset, at most the active segment's.
+//! - `ioBuffer` is the size of each of two buffers. Kafka hangs if it is 0. `maxMessage` is the broker's `message.max.bytes`.
+//! - Kafka fails with `IllegalArgumentException` for a full index or a `dirty` past the log end, `IllegalStateException` for an emptied
+//!   legacy batch, and `LogCleaningAbortedException` after splitting a segment. Segment groups that were already swapped stay.
+//! - Positions, `bytesWritten` and index entries match only if rebuilt batches compress to the same size. That holds for gzip with zlib,
+//!   but not necessarily for other codecs.
+//!
+//! # Batch descriptions
+//!
+//! - `batch`: `magic` (2), `codec` (`none`), `level`, `timestampType` (`create`; or `append`), `logAppendTime` (-1), `baseOffset` (0),
+//!   `lastOffset`, `leaderEpoch` (-1), `producerId` (-1), `producerEpoch` (-1), `baseSequence` (-1), `transactional`, `deleteHorizon`,
+//!   `records`.
+//! - A record: `timestamp` (0; none in magic 0), `key`, `value`, `headers` as `[[name, value]]`, `offset` (previous + 1).
+//! - `marker`: `kind` (`commit` or `abort`), `producerId`, `producerEpoch`, `coordinatorEpoch`, `timestamp`, `offset`, `leaderEpoch`.
+//! - `kraft`: `kind` (`leader_change`, `snapshot_header`, `snapshot_footer`, `kraft_version` or `voters`), `offset` (0), `timestamp` (0),
+//!   `leaderEpoch` (0), `leader` (1).
+//!
+//! - `logAppendTime` becomes the maximum timestamp of an `append` batch. `deleteHorizon` becomes the base timestamp and sets
+//!   attribute bit 6.
+//! - In magic 0 and 1, `baseOffset` is the first record's offset. A codec puts all records into one wrapper at the last record's offset.
+//! - With `lastOffset` and no records, the result is a bare header as compaction leaves it. It has base timestamp -1 and accepts
+//!   `maxTimestamp` (-1) and `control`. With neither, the result has no bytes.
+//!
+//! # Decoded batches
+//!
+//! `Describe.java` in `xtask/kafka` has the fields. A batch has `records` only if its checksum is `valid`. Batches are decoded in order,
+//! header first. The first error replaces the whole response. The header of an invalid batch is also decoded and can fail, because finding
+//! a wrapper's `baseOffset` requires decompression.
+//!
+//! # Writing scenario generators
+//!
+//! Keep `startOffset`, `truncate` and the `logStart` of `open` at batch boundaries. Otherwise `firstUnstable`, `lastStable` and
+//! `highWatermark` diverge (difference 6). The comparison does allow for the gap that a follower's batch can leave at the start of a
+//! segment.
+//!
+//! Save a scenario as lines, not as a seed, because seeds change meaning when the generator changes.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

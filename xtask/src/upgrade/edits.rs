@@ -1,4 +1,4 @@
-//! The edits that apply the changelogs' upgrade steps to the programs of a release.
+//! The edits that apply the changelog's upgrade steps to the programs of a release.
 
 use std::path::Path;
 
@@ -24,15 +24,15 @@ struct Edit {
     new: String,
 }
 
-/// Applies the edits of a TOML text in order to the files below `root`. Each must quote one of the `changelogs`.
-pub(super) fn apply(edits: &str, changelogs: &[String], root: &Path) -> Outcome {
+/// Applies the edits of a TOML text in order to the files below `root`. Each must quote a step from `changes`.
+pub(super) fn apply(edits: &str, changes: &str, root: &Path) -> Outcome {
     let edits: Edits = toml::from_str(edits).map_err(|error| error.to_string())?;
-    let changelogs: Vec<_> = changelogs.iter().map(|changelog| unwrapped(changelog)).collect();
+    let changes = unwrapped(changes);
 
     for Edit { changelog, files, old, new } in edits.edit {
         let quotation = unwrapped(&changelog);
-        if quotation.is_empty() || !changelogs.iter().any(|changelog| changelog.contains(&quotation)) {
-            return Err(format!("no changelog has the step {quotation:?}"));
+        if quotation.is_empty() || !changes.contains(&quotation) {
+            return Err(format!("the changelog lacks the step {quotation:?}"));
         }
         if files.is_empty() || old.is_empty() {
             return Err(format!("the edit for {quotation:?} changes nothing"));
@@ -65,15 +65,15 @@ mod tests {
         write(&file, "f(); f();")?;
 
         let edit = format!("[[edit]]\nchangelog = '{changelog}'\nfiles = ['a.rs']\nold = '{old}'\nnew = 'g'");
-        apply(&edit, &["- Call `g`\n  for `f`.".to_owned()], root.path())?;
+        apply(&edit, "- Call `g`\n  for `f`.", root.path())?;
         shell::text(&file)
     }
 
     #[test]
-    fn an_edit_needs_a_step_of_a_changelog_and_a_match() {
+    fn an_edit_needs_a_step_of_the_changelog_and_a_match() {
         assert_eq!(edited("Call `g` for `f`.", "f").unwrap(), "g(); g();");
-        assert_eq!(edited("Call `h`", "f").unwrap_err(), "no changelog has the step \"Call `h`\"");
-        assert_eq!(edited("", "f").unwrap_err(), "no changelog has the step \"\"");
+        assert_eq!(edited("Call `h`", "f").unwrap_err(), "the changelog lacks the step \"Call `h`\"");
+        assert_eq!(edited("", "f").unwrap_err(), "the changelog lacks the step \"\"");
         assert_eq!(edited("Call `g`", "h").unwrap_err(), "a.rs does not contain \"h\"");
     }
 }

@@ -1,4 +1,19 @@
-//! The limits of space and time that follow from a plan. `docs/simulation.md` has the formulas.
+//! The limits of space and time that follow from a plan.
+//!
+//! A *check* is the interval at which the program looks for background work, and a *round* is one compaction of a log. Each time limit has
+//! a margin of one second plus the time that the disk needs for 2 MiB. The rules are:
+//!
+//! - `DiskUse`, `Errors`: Each partition stays within its bound, and no call fails.
+//! - `Latency`: An append, a deletion of records and a save of a position wait for no background work.
+//! - `Retention`: A segment that is due leaves its log within one check. Only a round of the same log may delay that.
+//! - `Removal`: A deleted file is gone after `file.delete.delay.ms`, and in a store after one check.
+//! - `Compaction`: A log above its dirty ratio is compacted within one check, one round of each other log and two of its own. A lack of
+//!   inodes delays it by at most two checks after its end.
+//! - `Flush`: A record survives a power loss after `flush.ms`.
+//! - `Checkpoint`: The checkpoint file of recovery points covers a durable record within that file's interval. In a store, the limit is a
+//!   minute plus six checks.
+//! - `FullDisk`: The log opens, reads and deletes. It takes appends within one check, whatever the delay of deleted files. It refuses none
+//!   while a deleted folder waits. After a burst, cleanup makes room without a deletion.
 
 use std::time::Duration;
 

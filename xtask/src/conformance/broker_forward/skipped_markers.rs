@@ -2,6 +2,13 @@
 //!
 //! Kafka writes no marker to a partition that has no leader at that time (KAFKA-20734). The transaction then hangs in
 //! that partition, until the producer's next marker ends it with another transaction's outcome.
+//!
+//! This affects Kafka 4.3.0 to 4.4.0. The check restarts one of two brokers while nine sources commit or abort, with their records, their
+//! progress or both on that broker. Each record must then arrive once and in order.
+//! `cargo xtask conformance --only-live --part skipped-markers` runs it.
+//!
+//! On those releases, the check fails unless the coordinator logs each skipped marker and completes each transaction while the broker is
+//! down. With another release in `KSEG_KAFKA_BROKER`, it reports whether the markers were skipped, and checks the records in either case.
 
 use std::fs;
 use std::io::Write;
