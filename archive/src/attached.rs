@@ -1,4 +1,8 @@
 //! The archive of an open store: its upload thread, retention, and reads of offloaded records.
+//!
+//! The statistics show an error once a request has failed for a second, or has had no reply for ten seconds. `flush_archive` returns
+//! the error of a request that has failed for 30 seconds, but keeps waiting for one that hangs. Closing the store shortens the
+//! retries to five seconds.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -69,7 +69,7 @@ impl Forwarder {
         self.token_callback(move || token::from_command(&command))
     }
 
-    /// Creates topics with this many replicas instead of the cluster's default.
+    /// Creates topics with this many replicas instead of the cluster's default. This includes the progress topics.
     pub fn replication_factor(mut self, replicas: u16) -> Forwarder {
         self.settings.replication_factor = Some(replicas);
         self
@@ -110,6 +110,9 @@ impl Forwarder {
     }
 
     /// Also sends the records that the retention of the cluster's topic deletes at once, instead of stopping their partition.
+    ///
+    /// By default, a partition stops at a record that is older than `retention.ms`, and is refused if its unsent records exceed
+    /// `retention.bytes` plus one segment. It does not stop at records that are past the store's own limits too.
     pub fn send_expired(mut self, send: bool) -> Forwarder {
         self.settings.send_expired = send;
         self

@@ -1,7 +1,8 @@
 //! A store's own record of the clusters that it feeds, in the file `kseg-forwarded`.
 //!
 //! It lags behind the clusters' progress, and never runs ahead of it. That is enough to keep one forwarder from deleting
-//! what another cluster lacks, and to notice a cluster that has lost progress.
+//! what another cluster lacks, and to notice a cluster that has lost progress. The file is written every 10 s and when the
+//! forwarder ends. A damaged or missing one causes a warning.
 
 mod file;
 

@@ -1,4 +1,7 @@
 //! Compares a partition with its stored progress, to find out whether it is the one that was sent.
+//!
+//! The evidence is the checksums of the first and the last sent record. If compaction has removed the last one, its key and the
+//! newest timestamp are compared instead.
 
 use crate::progress::{self, Progress, Sent};
 use crate::source::{Fault, Feed, first_record, offset_of};

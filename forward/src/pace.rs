@@ -8,6 +8,12 @@
 //!
 //! librdkafka's thread spins while a partition has a second batch waiting. On a slow link, a round therefore has one batch per partition.
 //! The same holds for a topic that accepts only smaller batches than the others.
+//!
+//! A broker with a quota accepts a burst, and then delays its next reply. From 256 KiB on, a round is therefore at most twice as
+//! large as the largest so far. A delay that the broker announces does not count as an unanswered request.
+//!
+//! A record that needs more than a minute takes several attempts. A source that has waited for another one's transaction makes its
+//! own next transaction longer.
 
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ use kseg_format::{Record, Timestamp, crc32c_append};
 
 use crate::source::offset_of;
 
-/// The value of [`Entry::Moved`]. An earlier release reads it as an offset that no source reaches, and stops.
+/// The value of [`Entry::Moved`]. It is an offset that no source reaches.
 const MOVED: u64 = i64::MAX.cast_unsigned();
 
 /// The value for one partition of one source.

@@ -1,4 +1,7 @@
 //! The part of a progress topic that a forwarder has read. It reads backward from the end, only as far as it must.
+//!
+//! A source rewrites all of its entries from time to time, and its owner's record has their number. A reader stops when it has
+//! found them all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -16,7 +19,7 @@ pub(crate) const OWN_TOPICS_MAX: usize = 2000;
 pub(crate) const UNNAMED: &str = "unnamed";
 /// The key, after a slash, for the time at which the shared topic was created although the cluster had records.
 pub(crate) const RECREATED: &str = "recreated";
-/// The part of a key that follows the source in the records of a repair. Earlier releases ignore keys without a slash.
+/// The part of a key that follows the source in the records of a repair.
 const REPAIR: &str = " repair ";
 
 /// The keys that a forwarder reads.

@@ -6,6 +6,17 @@
 //!
 //! That offset never shows whose transaction is open. Once the first records of a transaction are deleted, Kafka reports the
 //! log start offset instead, or the start of the batch that contains it. Only the producer id identifies a transaction.
+//!
+//! For example, if offsets 10 to 19 are committed without a marker, and the next transaction aborts offsets 20 to 29, consumers
+//! lose all twenty records. In the opposite case, they see aborted records. The progress topic needs the same wait.
+//!
+//! The check needs no `Read` permission, and costs one `ListOffsets` request per broker and transaction if the markers are prompt.
+//! The price is that another producer's open transaction also holds the partition back. Continuing would be safe only for a client
+//! that can read its records back.
+//!
+//! After a wait of 3 s, the forwarder asks the partition's leader for the open transactions (`DescribeProducers`), and looks for its
+//! own producer id. Without an answer, only that partition waits. If a check comes late or after a new connection, the forwarder
+//! also looks up the log start offset, because an equal last stable offset can hide a transaction whose records are all deleted.
 
 use std::time::Duration;
 

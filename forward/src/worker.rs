@@ -3,6 +3,10 @@
 //! The cluster is the authority on the progress. Each connection first fences the earlier producers, and then reads the
 //! progress that their transactions have committed. A kill, an outage and a lost reply therefore need no separate handling.
 //! A commit counts only once the partitions show it, which `watch` explains.
+//!
+//! This thread makes all decisions, and reaches the cluster only through the trait `Client`. The library does not poll files.
+//! Each poll of the tool's `--follow` lists the topics, and an idle partition costs two `stat` calls and is opened once a
+//! minute. With an archive, a poll checks every partition.
 
 mod book;
 mod checks;

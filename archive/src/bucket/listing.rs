@@ -1,4 +1,7 @@
 //! Listings, which may lag behind the objects. Only a request for an object shows that it is missing.
+//!
+//! A starting writer waits for the listings to catch up, which takes about six more requests for the first upload or without the
+//! manifest's copy. A reader waits up to 15 seconds if a listing shows only deleted manifests.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,8 @@
 //! Repeating failed requests.
+//!
+//! A request counts as throttled if its status is 429 or 503, or if it has an error code such as `SlowDown` or
+//! `KMS.ThrottlingException`. Requests that are otherwise not repeated, such as the first of an upload and those of readers, are then
+//! repeated for 15 seconds.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,7 @@
 //! The stored form of the partitions that an upload has left out.
 //!
-//! Their missing offsets are stored as a last gap, which every release reports and keeps. The gap has a [mark](LeftOut), by
-//! which this release knows that the source has not lost the records. If an earlier release rewrites the manifest, it drops the
-//! mark, and an ordinary gap remains until an upload fills it.
+//! Their missing offsets are stored as a last gap. Its [mark](LeftOut) shows that the source has not lost the records.
+//! A gap without the mark is an ordinary one, and remains until an upload fills it.
 
 use std::collections::BTreeMap;
 

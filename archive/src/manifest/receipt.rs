@@ -3,12 +3,16 @@
 //! The loss of the newest manifest and its copy leaves an earlier manifest and newer objects, and so does an interrupted
 //! upload. A receipt tells the two apart. It is an empty object outside the folder of the manifests, stored after its manifest
 //! and removed after the next commit. The absence of a receipt shows nothing, because releases up to 0.1.5 store none.
+//!
+//! A commit stores the manifest, its receipt and its copy in that order. If the newest manifest is lost, a running writer puts it
+//! back. A new writer uploads its directory again, and the objects of the lost upload stay until the history is expired. Without
+//! a receipt, a restore gives the previous state and only warns about the newer objects.
 
 use super::stored::SEQUENCE_END;
 use crate::Result;
 use crate::bucket::Bucket;
 
-/// The folder is below one that earlier releases write to, so that a writer needs no further permission.
+/// The folder is below one that uploads write to anyway, so that a writer needs no further permission.
 pub(crate) const RECEIPTS: &str = "files/receipts";
 
 pub(crate) fn receipt_name(sequence: u64) -> String {

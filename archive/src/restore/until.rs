@@ -1,4 +1,6 @@
 //! Ending each partition at a time.
+//!
+//! If retention has removed earlier records under unchanged settings, the restore only warns.
 
 use bytes::BytesMut;
 use kseg_format::{Batch, BatchOptions, Batches, Offset, Producer, RecordBatchBuilder, Timestamp};

@@ -1,4 +1,6 @@
 //! Keeps a `file://` archive from being more readable than its source.
+//!
+//! If the archive's folder has other contents, only the archive's own subfolders are changed.
 
 use kseg_io_backends::{Backend, IoError, StdBackend};
 use kseg_store::internal::{Readers, Source};

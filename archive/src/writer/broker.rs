@@ -1,4 +1,6 @@
 //! The source for a Kafka broker's directory, which may be running.
+//!
+//! If a compacted partition has rolled above its checkpointed high watermark, the upload waits for the next checkpoint.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -9,6 +9,8 @@
 //!
 //! - Enough offsets were never uploaded to have held a tombstone for each missing key.
 //! - `delete.retention.ms` has passed, or at most ten keys are missing.
+//!
+//! If a crash or a full disk kept the cleaner from saving its checkpoint, the segments are replaced after the next compaction.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};

@@ -3,6 +3,9 @@
 //! Such a partition keeps its archived state, and notes the offset that it should have reached. A restore reports those
 //! offsets, because the other partitions may hold the rest of their transactions. A partition that the cut could not read
 //! has no known offset, and perhaps no known topic id, so the manifest lists it by name.
+//!
+//! A partition counts as unreadable after two attempts. A store's folder beyond its topic's partition count is left out too. If the
+//! positions are unreadable, they keep their archived values, with a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -3,7 +3,8 @@
 //! Three limits apply in turn: the grace period, the number of points and their size. For each topic, the point before its
 //! largest deletion is pinned. Pins are kept first, so the routine deletions of a busy topic do not push out a mistake.
 //!
-//! While uploads leave out a partition, the last complete state neither expires nor is thinned out.
+//! While uploads leave out a partition, the last complete state neither expires nor is thinned out. At the size limit, it
+//! comes after the pins and before the newest states.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,8 @@
 //! Finding and removing what interrupted uploads and replaced manifests have left.
+//!
+//! An upload that gives up aborts its multipart uploads. If the process is killed or the server is unreachable, the next upload that
+//! commits aborts them. A kill just after the start of one can leave it unrecorded and empty. An object whose put arrives after the
+//! cleanup stays until the next writer starts. A failed deletion is reported, and the next upload repeats it.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

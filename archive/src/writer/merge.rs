@@ -1,4 +1,6 @@
 //! Merging small sealed segments, so that the manifest grows with the bytes of a slow topic and not with its age.
+//!
+//! If the reads for a merge keep failing, the upload warns, and the next one tries again.
 
 use bytes::Bytes;
 use kseg_format::Batches;

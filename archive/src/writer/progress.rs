@@ -2,6 +2,9 @@
 //!
 //! The state that a restore uses stays as it is, because a transaction can span a finished partition and one with a backlog.
 //! The finished partitions are listed [ahead](super::ahead) of that state, and the other stored segments as staged.
+//!
+//! The upload starts with the smallest backlogs, and commits the finished partitions at most every 15 seconds. Once per upload
+//! interval, at the end of a segment, it also uploads their newest records, as long as the backlog shrinks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

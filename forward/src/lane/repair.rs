@@ -3,6 +3,13 @@
 //! A hanging transaction gets the marker that the progress implies: a commit if it has records that count as sent, and
 //! otherwise an abort. No record is sent for that. An interrupted commit ends as an abort, so the progress is first marked
 //! as unsure. After an interruption, the marker is read back.
+//!
+//! The forwarder adds the partition to a transaction without records, and ends that. These requests have its producer's epoch, so a
+//! forwarder that has been replaced cannot make them. librdkafka lacks them, so `kafka/wire.rs` makes them on connections of its own.
+//!
+//! For an unsure entry, the forwarder reads the first marker of its producer after the partition's last sent record. Only an abort
+//! marker returns the partition to its earlier progress. If retention or compaction has removed the marker, the partition waits for
+//! the user.
 
 use std::time::Duration;
 

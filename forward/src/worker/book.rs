@@ -62,7 +62,7 @@ impl Book {
         let home = stored.home().expect("the progress topic exists");
         let mut markers = Vec::from_iter(markers.into_iter().map(|(key, entry)| (key, entry.to_string())));
         if home.owner().is_none() && stored.owner().is_some() {
-            // A forwarder of an earlier release looks for its successor in the shared topic.
+            // The previous owner kept its progress in the shared topic, so it looks for its successor there.
             markers.push((keys.owner_key.clone(), owner.to_string()));
         }
 

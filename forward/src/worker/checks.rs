@@ -1,4 +1,9 @@
 //! Checks, at each connection and while it lasts, that the cluster still has what was sent.
+//!
+//! The client reports no topic id, so a topic is recognized by the offset after the last sent record, and by a landmark. That is an
+//! observation such as "no record below offset 500 has a timestamp of 12:00 or later". Appends, retention and compaction keep it
+//! true, so such a record shows that the topic was recreated. Only a search that has found a record or a marker gives a landmark,
+//! because Kafka searches one segment, and can find nothing although a later segment has such a record.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

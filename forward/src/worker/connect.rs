@@ -8,6 +8,9 @@
 //!    transaction open in a progress topic, repair that instead, and start again.
 //! 5. Check that the cluster still has the sent records, and create the missing topics. The check is repeated every 30
 //!    s or 150 round trips, whichever is longer.
+//!
+//! Connecting opens about twelve TCP connections. A source's first run reads the list of all sources, and so does a run that
+//! starts with a new partition.
 
 use std::time::Duration;
 

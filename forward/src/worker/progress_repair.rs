@@ -3,6 +3,8 @@
 //! The topic looks the same after a skipped commit and a skipped abort. Its hanging entries are therefore stored again outside
 //! a transaction, marked as unsure, and then the hanging one is aborted. A crash between the steps repeats them. Each
 //! lane later finds out from its own partition whether its entry is true.
+//!
+//! An entry is not marked as unsure if the forwarder remembers its commit.
 
 use std::collections::BTreeMap;
 

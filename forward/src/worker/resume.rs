@@ -1,4 +1,7 @@
 //! Sets each partition to its stored progress, and notices progress that the cluster has lost.
+//!
+//! A loss shows in the marker in the shared progress topic, in the forwarder's memory, or in the store's file `kseg-forwarded`.
+//! The owner's record has the id of the cluster.
 
 use std::collections::BTreeSet;
 

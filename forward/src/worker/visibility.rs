@@ -1,6 +1,7 @@
 //! Checks that the transactions have ended in all of their partitions.
 //!
-//! On a distant link, the check travels together with the commit, so that it adds no round trip.
+//! On a distant link, the check travels together with the commit, so that it adds no round trip. If a round trip takes
+//! 10 ms or more, the request is sent at most 40 ms after the commit, without waiting for the commit's reply.
 
 use std::time::Duration;
 

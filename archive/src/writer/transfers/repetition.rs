@@ -3,6 +3,14 @@
 //! A failed request keeps its bytes, and is sent again once the server accepts a small probe. An outage therefore costs only
 //! the requests that were running. If probes succeed and the request keeps failing, the fault is its partition's. That
 //! partition is then left out of the upload. The requests of all partitions are repeated concurrently, so they share one wait.
+//!
+//! - A partition is left out if the server denies or rejects its requests, or fails them for 15 seconds while it accepts probes.
+//!   An upload waits that long only once, and further failing partitions get five attempts each.
+//! - Puts count as failed if none gets a reply for five seconds, plus one second for each 2 KiB that is being sent.
+//! - A larger put, a read, or the start or end of a multipart upload fails after `AWS_TIMEOUT`. The second such failure leaves the
+//!   partition out.
+//! - If the server has lost a multipart upload, the segment starts again. A second loss in one upload leaves the partition out.
+//! - No probe is written twice within a second, which is Cloudflare R2's limit for one key.
 
 use std::collections::BTreeSet;
 use std::task::Poll;
