@@ -32,6 +32,14 @@
 //!
 //! `mmap` is left out of `read-cold`, because mapped pages cannot be evicted, and of `many-*-all`, whose references have no maps. It also cannot run
 //! `append-durable-4k-zeroed`.
+//!
+//! The references for compaction, the batch writer and `broker` use buffered writes, so a direct backend can exceed them.
+//!
+//! # The check against fio
+//!
+//! `cargo xtask nightly --only references` requires the bare loop to reach 0.9 of fio in the six default rows that measure a store's rate.
+//! It selects fio's best engine in three trials, and takes the median of seven paired rounds, or of 14 after a miss. fio cannot run
+//! `mixed`, and has no group commit, so it is a low bar for `durable-64`. `KSEG_BENCH` names a program to use instead of a release build.
 
 mod batch;
 mod checksum;

@@ -2,6 +2,10 @@
 //!
 //! Like fio's `steadystate`, the test for a steady state fits a line to all points after the ramp. Throughput must change by at most 10 % along it,
 //! and the machine's dirty data by at most 10 % of the data written or 32 MB. The median latencies of the two halves must be within a factor of 1.5.
+//!
+//! `--soak` makes each slice as long as the given duration. About its first sixth is a ramp, which is drawn but not compared. The rest is
+//! divided into 6 to 30 windows, which share the cost of the final sync. Consecutive windows are not independent, and the machine can
+//! change between two slices. A verdict therefore uses one median for each slice, and needs six rounds.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,8 @@
 //! The built-in append workloads.
+//!
+//! Each slice starts with new files, and its clock runs from the first append until all writes have completed. It includes copying each
+//! batch and zeroing, but not creating files and threads. The `*-sustained` scenarios write a fixed volume and sync it, but a default slice
+//! ends before any roll. Bursts have no sync, so they are not ranked.
 
 use kseg_io_backends::{BackendSpec, Cache};
 

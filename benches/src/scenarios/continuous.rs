@@ -1,4 +1,36 @@
 //! The built-in workloads that run on a store with rolls and retention.
+//!
+//! Each candidate keeps one store for all slices, after a warm-up that grows the journal to its usual size. The store is replaced when it
+//! exceeds 512 MiB, or the candidate's share of a quarter of the free space or memory. Soaks, `store-*`, `catch-up` and workloads with
+//! reads or without syncs start each slice with new files. On a `Log`, the warm-up lets `zeroed=auto` reach its largest step.
+//!
+//! A default slice fills two segments, and a long one 6.5 segments of at most 1 GiB. Each partition retains four segments, and retention
+//! and compaction run after each roll. The durable writers keep the default segment size. Other sizes depend on the disk:
+//!
+//! | Size | Rule |
+//! |---|---|
+//! | A slice of appends | At least about 20 syncs, or 40 in `mixed`, unless `--seconds` is given |
+//! | The time between two rolls | At least 40 syncs |
+//! | The volumes, if a store writes under 200 MB/s | 40 MiB in `broker`, and a file of 16 MiB for cold reads, instead of 48 and 64 MiB |
+//! | A pass of cold reads | From 64 to 2,048 reads, until it takes 0.1 s |
+//! | The final flush of `broker` | Concurrent if a sync takes 1 ms or more, also for the bare loop |
+//!
+//! In `mixed`, the consumer's latency runs from the due time of a batch until its last record arrives. In `catch-up`, a consumer reads 48
+//! MiB repeatedly next to a stream at half the rate, and evicting the files between passes is timed.
+//!
+//! # The store next to a busy topic
+//!
+//! `kseg-bench --scenarios 'store-*' --soak 10s --rounds 6 --check` compares these scenarios with the project's targets, in about 20
+//! minutes.
+//!
+//! | Scenario | Workload | Reference |
+//! |---|---|---|
+//! | `store-buffered` | `mixed` without the consumer, always at 200 MiB/s | The bare loop |
+//! | `store-interval` | The stream has `Durability::Interval` of 1 s | The bare loop |
+//! | `store-maintenance` | Adds a compacted topic at 50 MiB/s with 100,000 keys | The bare loop |
+//! | `store-partitions` | The stream is spread over 100 partitions with 1 GiB segments | The bare loop |
+//! | `store-stream` | `stream-rolling` | The store on `std` and on `std,writebehind=8m` |
+//! | `store-resources` | Memory and open files in the last tenth of `store-maintenance`. Run it alone. | The first tenth |
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,13 @@
 //!
 //! The alternative is the reference of its scenario. All candidates use blocking system calls and the page cache, as Kafka
 //! does, whatever the backends of the run.
+//!
+//! | Scenario | Verification |
+//! |---|---|
+//! | `design-writes` | Every block of a slice is read back |
+//! | `design-cache` | Equal checksums. The process's device reads confirm the cache state. |
+//! | `design-sendfile` | The checksum of the received bytes once, and their number in each slice |
+//! | `design-index` | The position of every lookup |
 
 mod index;
 mod reads;

@@ -1,4 +1,39 @@
 //! The list of built-in scenarios.
+//!
+//! # A user's workload
+//!
+//! The flags of a workload replace these scenarios. The workload is continuous on a store, and with `--soak`, where each partition is a
+//! `Log`.
+//!
+//! | Flag | Method |
+//! |---|---|
+//! | `--consumers` | Each consumer receives all partitions, and the rate counts each record once. On logs, it runs like `broker`. |
+//! | `--catch-up` | A reader keeps replaying up to 48 MiB of another topic from the disk |
+//! | `--sync always` | Without `--rate`, the `sync` percentiles run from the start of an append until it is durable |
+//! | `--codec` | Batches are compressed before timing |
+//! | `--replay` | Takes up to 64 MiB of batches from the starts of the segments, and clears their producer fields |
+//!
+//! Consumers of logs do not wait for a sync, and the producers of one partition then append one at a time. Consumers of a store run in the
+//! process. Without `--rate`, their delay includes their backlog, and a stall counts only once for each producer.
+//!
+//! `--replay` skips control and legacy batches. A store gets the keys and values of the batches, and their most frequent codec.
+//!
+//! # Sustained load
+//!
+//! `--rates` runs three rounds at each rate, in ascending order. A slice plans appends for 1 s, or up to 3 s to have time for 200 syncs,
+//! and 2.5 times as long on `kseg-log`. No append starts more than a second after the planned end. Appends that queue during a sync share
+//! the next one, so the rate can exceed that of the disk's syncs.
+//!
+//! A backend sustains a rate if its median round has no backlog, at that rate and every lower one. The latency itself has no limit.
+//!
+//! | Completed share of the rate | Backlog |
+//! |---|---|
+//! | At least 98 % | No. An overload below 2 % goes unnoticed. |
+//! | From 75 % | Only if the delay's least-squares line grows by over 20 ms per second, because slow syncs alone also end a slice late |
+//! | Below 75 % | Yes. Such a slice has too few syncs to show a trend. |
+//!
+//! If appends do not wait for their sync, the page cache can hide a backlog. A slice below 98 % must then also end within the time of two
+//! syncs. Its final sync counts, so a slow one understates the rate.
 
 mod append;
 mod broker;

@@ -27,7 +27,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             "recover",
             "Opens a cached log of four segments (512 MiB at full scale) as after a process crash: reads it back from the \
              device, verifies every batch and rebuilds the indexes. Reference: 256 KiB reads of the same files from the \
-             device and a CRC of each. Both use one thread.",
+             device and a CRC of each. The reference uses one thread, and the log reads the device on up to four.",
             Unit::Bytes,
             |bench| entrants(bench, filled::reload_cache),
         )

@@ -3,6 +3,9 @@
 //! **Accepted bytes reach the file within 100 ms.** An append that leaves bytes in memory starts the file's timer, unless it is
 //! running. If those bytes are unwritten 30 ms later, a background job writes them. The timer then starts
 //! again for any later ones. A write therefore starts within two periods, and a fast stream gets no extra write.
+//!
+//! At the limit on unwritten bytes, an append frees the buffers of other files' completed writes. If that is not enough, it writes out the
+//! buffers of its own file.
 
 use std::ops::Range;
 use std::sync::{Arc, Weak};

@@ -4,6 +4,9 @@
 //! the limit. Only writes add bytes, so a reader that is far behind displaces nothing.
 //!
 //! Reads create the [`Demand`] without which no bytes are admitted, so a process that only writes keeps none.
+//!
+//! A read below 12 KiB may be only a log's check of its own header, so it admits 256 written bytes for each byte read. That limit does not
+//! apply to `send_to`. A file without readers takes at most half of the cache.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -2,6 +2,9 @@
 //!
 //! A file keeps its exact length if that block goes through the page cache. The device then gets two writes in series for a large
 //! flush, and the sync must store a new length. A padded flush is one write into preallocated space.
+//!
+//! Padding starts after three consecutive flushes of 64 KiB or more. The file then ends with up to 16 MiB of preallocated zeros, until it
+//! is sealed or closed.
 
 use crate::sync::env::is_simulated;
 

@@ -7,6 +7,9 @@
 //!
 //! One [`ring`] serves all files of a backend on one disk. It has its own thread, so that the kernel never interrupts a thread of the
 //! application. A thread that waits for a commit has a ring of its own.
+//!
+//! `uring+direct` registers 4 MiB of buffers with the shared ring, of which small reads use 1 MiB. A commit is one write-through call
+//! (`RWF_DSYNC`) if no other write needs the sync, because a drive with FUA completes that without a cache flush.
 
 #[allow(unsafe_code, reason = "shares buffers and queues with the kernel")]
 pub(crate) mod ring;

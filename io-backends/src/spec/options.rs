@@ -17,6 +17,8 @@ pub struct Options {
     /// `uring`.
     pub depth: Option<u32>,
     /// `entries`: the operations that fit into the submission queue. Range: 1 to 32768. Default: 64. Requires `uring`.
+    ///
+    /// Some kernels count the queues as locked memory, even with `registered=off`.
     pub entries: Option<u32>,
     /// `inline`: the size below which writes run on the calling thread, which is cheaper than using the ring. Range: 0
     /// (never) to 64m. Default: 64k. Requires `uring`.
@@ -26,10 +28,14 @@ pub struct Options {
     pub inline: Option<u32>,
     /// `registered`: whether to register the buffers of direct I/O with the ring. Default: `on` if the kernel allows it,
     /// which [`Activity`](crate::Activity) shows. Requires `uring`.
+    ///
+    /// The 4 MiB of buffers count as locked memory. Above that limit, they are used without registration.
     pub registered: Option<bool>,
     /// `chunk`: the maximum size of one write. With `+direct`, also the amount buffered before a write starts
     /// without a flush. Range: 4k to 64m. Default: 128k with `uring+direct`, 256k with `std+direct`, otherwise 1m.
     /// Requires `uring` or `+direct`.
+    ///
+    /// A padded commit can be four times as large. With `+direct`, a larger size speeds up streams and delays other writers' commits.
     pub chunk: Option<u32>,
     /// `cache`: the memory for the recently written bytes of all files, from which readers are served. It fills only while the
     /// backend has readers. Range: 0 to 2048m. Default: 128m. Requires `+direct`.
@@ -52,19 +58,21 @@ pub struct Options {
     pub preallocate: Option<u32>,
     /// `zeroed`: the step size for writing zeros in advance, so that small durable appends change no
     /// metadata. The file is longer than its contents until it is sealed. Range: 4k to 1024m. Default: off.
-    /// Conflicts with `preallocate`.
+    /// Conflicts with `preallocate`, `mmap` and `memory`.
     pub zeroed: Option<u32>,
     /// `zeroed=auto`: writes zeros in advance only on ext4 and XFS, after eight consecutive syncs of at most 16 KiB.
     /// The step grows with the data, up to 256 KiB. Requires `mmap`, or `std` without a cache mode or `dsync`.
     pub zeroed_auto: bool,
-    /// `dsync`: whether every write is durable on completion (`RWF_DSYNC`). Default: `off`.
+    /// `dsync`: whether every write is durable on completion (`RWF_DSYNC`). Default: `off`. Conflicts with `mmap` and `memory`.
     pub dsync: Option<bool>,
     /// `writebehind`: the number of new bytes after which kernel writeback is started. Range: 64k to 1024m.
-    /// Default: off. Conflicts with `+direct`.
+    /// Default: off. Requires `std` or `uring`, and conflicts with `+direct`.
     pub write_behind: Option<u32>,
     /// `dirty`: the limit on the unwritten bytes of all files that one backend instance has open. A background job
     /// writes them continuously, and writes wait for it at the limit. Range: 1m to 1024m. Default: off. Conflicts with
     /// `+dontcache` and `dsync`.
+    ///
+    /// The limit includes the bytes in the device's cache. The job writes units of 64 KiB, so each file can exceed the limit by that much.
     pub dirty: Option<u32>,
     /// `index`: whether the indexes of segments are memory maps, as in Kafka (`mmap`), or use reads, writes and a cache
     /// (`cache`). Default: `mmap` with that engine, otherwise `cache`. **With a map, a disk fault can raise `SIGBUS`.**

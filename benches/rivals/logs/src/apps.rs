@@ -1,6 +1,15 @@
 //! Whole applications on a store, compared with a SQLite table and a channel. See `docs/benchmark-method.md`.
 //!
 //! Each turn runs in a child process and in a new directory, so that its memory and threads are its own.
+//!
+//! A slice lasts 2 s unless its work is fixed. The jobs and the number of stored values are checked. These rows are not published:
+//!
+//! | Rows | Work | Reference |
+//! |---|---|---|
+//! | `backlog` | The work of `queue`, with 100,000 jobs waiting | A SQLite table |
+//! | `process` | A `Consumer` copies a backlog to another topic, and commits each batch with its position | The same in one transaction |
+//! | `await` | One tokio task awaits each append | A thread that waits for each append |
+//! | `subscribers`, `buffered`, `topic` | tokio tasks follow a topic that gets records every 2 ms | The same with a broadcast channel |
 
 mod delivery;
 #[cfg(feature = "peers")]

@@ -1,4 +1,10 @@
 //! The writes that reach the device for a store that is nearly idle.
+//!
+//! The row adds one durable 256-byte record to each of 1 or 20 topics every 3 s. SQLite has a table for each topic. After 3 periods of
+//! warm-up, it counts the device's written bytes and flushes for 51 periods, or three checkpoint cycles of the store. The file system is
+//! synced before each count. The window is too short for SQLite's WAL to be reused with one table.
+//!
+//! The counts are those of the whole device, so `--dir` must be a file system of its own, such as a journalled ext4 on a loop device.
 
 use std::time::{Duration, Instant};
 
@@ -40,7 +46,7 @@ pub(crate) fn run(args: &Args, rounds: usize) -> Result<String> {
 
     Ok(summary::table(
         "The device's work for one durable 256-byte record in each topic every 3 s. Each cell shows the store and then SQLite, so \
-         a lower ratio is better. See the [method](benchmark-method.md#light-writers).",
+         a lower ratio is better. The header of `light.rs` has the method.",
         &["Topics", "KiB written", "Ratio", "Flushes"],
         lines.into_iter(),
     ))

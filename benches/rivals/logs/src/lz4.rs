@@ -1,4 +1,7 @@
 //! The trade between the speed of lookups and the size of an LZ4 topic, by batch size.
+//!
+//! A lookup in a compressed topic decompresses a whole batch. The row writes 256 MiB of JSON-like text in batches of 64, 16 and 8 KiB, and
+//! reads random cached records. The size is that of the batches, without indexes.
 
 use std::cell::Cell;
 use std::fs;
@@ -48,7 +51,7 @@ pub(crate) fn run(args: &Args, _rounds: usize) -> Result<String> {
 
     Ok(summary::table(
         "Rates are in thousands of lookups per second in a cached LZ4 topic. Speed and size are relative to the default of \
-         64 KiB. See the [method](benchmark-method.md#compressed-lookups).",
+         64 KiB. The header of `lz4.rs` has the method.",
         &["Record", "`batch_size`", "Rate", "Speed", "Stored per byte", "Size"],
         lines.into_iter(),
     ))

@@ -1,6 +1,8 @@
 //! The time from opening a log whose process was killed until every partition has returned its last record.
 //!
 //! Writers and restarts run in child processes. A restart consumes the crashed state, so each round appends and kills again.
+//!
+//! Each log is filled with durable commits of 1,000 records of 1 KiB. In each round, a process appends 70 to 220 more commits.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

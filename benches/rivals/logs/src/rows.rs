@@ -1,4 +1,10 @@
 //! The workloads and their targets.
+//!
+//! To add a row, extend this module. The store's own rows compare buffered appends with `BatchWriter` loops, 1,000 tokio tasks with one
+//! blocking writer, a scan with loops over `pread` or a mapping, and `uring` with `std` on 50 partitions.
+//!
+//! In `steady-500`, one thread appends at a fixed rate for 60 s, and another waits in order. It needs a disk whose rate of syncs is not
+//! throttled.
 
 use std::time::Duration;
 

@@ -1,4 +1,11 @@
 //! Lookups and single writes with default settings and on `mmap`, each against the logs that are built for it.
+//!
+//! One thread works in the page cache. The store chooses its own batches, and its topic is `Buffered`.
+//!
+//! | Workload | Candidates | Reference |
+//! |---|---|---|
+//! | Lookups of random 1 KiB and 100-byte records | The store, by default and on `mmap` | seglog, given each position, and commonware |
+//! | One 100-byte record per write, without a sync | `kseg-log` and the store, each on its default backend and on `mmap` | wal-db |
 
 use std::time::Duration;
 
@@ -76,7 +83,7 @@ pub(crate) fn run(args: &Args, _rounds: usize) -> Result<String> {
 
     Ok(summary::table(
         "Rates are in thousands of records per second, in the page cache. The [backends' figures](figures.md#backends) have the store's own rates. The store chooses its own batches, and its topic is \
-         `Buffered`. See the [method](benchmark-method.md#small-operations).",
+         `Buffered`. The header of `small.rs` has the method.",
         &["Workload", "Candidate", "Reference", "Ratio"],
         lines.into_iter(),
     ))

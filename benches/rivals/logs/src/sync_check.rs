@@ -1,4 +1,7 @@
 //! A check with strace that each durable append syncs its data before it returns.
+//!
+//! It traces 20 appends of each log. It also confirms that raft-engine's `Engine::sync` syncs nothing, which is why the benchmark uses
+//! `Engine::write` with `sync` set.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};

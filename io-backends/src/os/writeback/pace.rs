@@ -18,6 +18,17 @@
 //!
 //! Background work and readers pause after a step while deferred work has steps in flight. Background work also does while a writer
 //! is behind. Work with an [urgency](crate::set_urgency) has larger steps and shorter pauses, and more so as the urgency grows.
+//!
+//! Pacing needs `dirty` or `+direct`. A disk has a durable writer for a second after each small sync.
+//!
+//! | Work | Steps in flight |
+//! |---|---|
+//! | Compaction, backups, and creating or deleting topics and segments | One in total |
+//! | Writing journalled records to segments, checkpoints, and the flush after a roll | One for each thread |
+//! | A blocking reader of records that are not cached | Two for each reader |
+//!
+//! The jobs of the first row use steps of 128 KiB, or 256 KiB while a compaction runs. As the compaction falls behind, the steps grow to 1
+//! MiB. A compaction also pauses during a roll, and for 20 ms after a sync of 896 KiB or more, which shows that a writer is behind.
 
 use std::ops::Range;
 use std::sync::Arc;

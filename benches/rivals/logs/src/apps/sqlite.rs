@@ -1,4 +1,7 @@
 //! SQLite as the storage of an application, with the settings and the use that its documentation advises.
+//!
+//! Statements are prepared once, each call is one transaction, and the key has no `AUTOINCREMENT`. The locking mode is the default, because
+//! other processes can read a store too.
 
 use std::mem;
 use std::ops::Range;

@@ -1,4 +1,8 @@
 //! The other Rust logs. `docs/benchmark-method.md` explains their settings and the rows they do not run.
+//!
+//! To add a log, implement `Adapter` in a new module. okaywal, seglog and wal-db have no index, so the benchmark gives them each record's
+//! position. kseg, Kafka and raft-engine have one checksum per batch, so they read a whole batch for one record. The store and `kseg-log`
+//! share their read and recovery code, so those rows run only one of the two.
 
 #[cfg(feature = "commonware")]
 mod commonware;

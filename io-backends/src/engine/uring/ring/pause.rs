@@ -2,6 +2,8 @@
 //!
 //! If Linux cannot start a worker, it retries for 30 ms before it cancels the operation. Without the pause, every operation
 //! would take that long. Source: `queue_create_worker_retry` in Linux.
+//!
+//! The cancelled operation runs as a system call, and the backend avoids the ring for 5 s.
 
 use std::time::{Duration, Instant};
 

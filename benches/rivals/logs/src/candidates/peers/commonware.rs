@@ -1,4 +1,10 @@
 //! The contiguous journal of commonware-storage, with items of variable size.
+//!
+//! It runs on its tokio runtime, behind a mutex, with 1 MiB buffers and no compression. Waiting threads share a `commit`.
+//!
+//! The journal writes a partial page only with a sync. It therefore keeps up to 4 KiB in memory in the unsynced rows, and does not run the
+//! row with one record per write. It also skips the recovery row. Its own page cache is sized to hold the whole log, so its random reads
+//! need no system call and no checksum.
 
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::ops::Range;

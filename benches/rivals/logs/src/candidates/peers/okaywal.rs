@@ -1,4 +1,7 @@
 //! The okaywal crate.
+//!
+//! It syncs every entry and cannot scan. It overwrites checkpointed files and keeps no records, so its checkpoint thread copies them to
+//! memory for verification. Checkpoints are off for reads.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};

@@ -1,4 +1,6 @@
 //! The raft-engine crate.
+//!
+//! It reuses a `LogBatch` and its protobuf messages. It does not verify all records when it opens, so it skips the recovery row.
 
 use std::ops::Range;
 use std::path::Path;
