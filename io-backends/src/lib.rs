@@ -70,7 +70,7 @@
 //!
 //! | Buffers | Limit | At the limit |
 //! |---|---|---|
-//! | Unwritten bytes of `uring`, `+direct` | The larger of 16 MiB and twice `(depth + 1) * chunk`, per backend | An append waits for writes |
+//! | Unwritten bytes of `uring`, `+direct` | The larger of 16 MiB and twice `(depth + 1) * chunk`, per backend | Appends wait for writes |
 //! | Written bytes of `+direct` | `cache` for the backend | The oldest are evicted |
 //! | Read-ahead | 32 MiB for the backend | Scans lose their buffers in turn, and start again with small reads |
 //! | Unused aligned buffers | 8 MiB for the process, and five empty huge pages | The rest is freed |
