@@ -10,9 +10,9 @@ use kseg_format::{Offset, Uuid};
 use kseg_io_backends::IoError;
 use kseg_segment::FileRegion;
 
-/// The bit in the length that marks the batches of a tail. Releases before format version 3 refuse such an entry.
+/// The bit in the length that marks the batches of a tail. It needs format version 3.
 const TAIL_BIT: u32 = 1 << 31;
-/// The length that marks a deletion. Releases before format version 4 refuse such an entry.
+/// The length that marks a deletion. It needs format version 4.
 const DELETION: u32 = u32::MAX;
 /// The length that marks a release.
 const RELEASE: u32 = u32::MAX - 1;

@@ -8,6 +8,53 @@
 //! Brokers and earlier releases do not maintain it. The [seal](crate::config::seal) shows whether one of them has opened the directory, and
 //! the claims are then replaced by those that Kafka's checkpoints support. `DirSnapshot` compares the claims
 //! with the files, and `docs/on-disk-format.md` describes the format.
+//!
+//! Without the seal, Kafka's files reveal a missing folder, a log that ends below its recovery point, and an index whose segment is
+//! missing or empty. A reported loss stays reported, and a lost journal is still found. A crashed store whose manifest lists a journal
+//! needs no seal, because a broker would not have removed it.
+//!
+//! # Losses that can go unnoticed
+//!
+//! A loss can be missed, or its offsets can be reused, in these cases:
+//!
+//! - After a power loss or a failed sync of the manifest, it may know only the records, deletions and commits up to the last checkpoint.
+//!   The later ones can be lost to damage that looks like a torn write.
+//! - After a kill, the manifest can lack about the last 10 ms of commits, if one of the last two seconds had more than 1,000 commits.
+//! - A truncation below the log start withdraws the log's whole claim. If it is interrupted, a damaged base offset in the last batch of
+//!   a compacted log can pass as a gap.
+//! - `Log::open` on one partition fails if any partition has a loss, and otherwise removes the seal. The other partitions then rely on
+//!   Kafka's files until the directory is opened again.
+//! - The manifest has the journalled offsets of only 128 partitions at a time. The others can reuse the offsets of a lost journal after
+//!   a repair.
+//! - If the manifest is lost, only Kafka's files and the journal reveal a further loss. They do not reveal an older copy of the journal.
+//!   If the journal and `kseg-topics.changes` are lost too, no evidence remains.
+//! - A crashed store without a journal relies on Kafka's files if `kseg-topics.changes` is lost while it records no change of a topic.
+//!   The store reports nothing, because no setting is missing, but the seal is lost with the file.
+//! - If the disk and the reserve are both full, the store can mark the manifest as outdated, empty it or drop its seal, as
+//!   `manifest/writer.rs` describes. After a crash in that state, a lost journal can be missed, and a lost first segment can be mistaken
+//!   for an expired one. If a copy-on-write disk refuses to store losses that are all below the log start offsets, the store forgets them.
+//! - While the manifest is lost, outdated, emptied or without its seal, a compacted segment that has lost its end can look as if
+//!   compaction had shortened it. A backup then misses the loss too.
+//! - If a partition loses its only segment before the manifest or a checkpoint covers its records, it continues at the base offset of
+//!   that segment, with a warning. If the indexes are lost too, it can restart at 0.
+//! - If `kseg-log-start` is replaced by an older copy while the store runs, a reader in another process returns deleted records.
+//! - A segment does not name its topic. One that is replaced by a valid segment with the same offsets and size is not detected.
+//! - The manifest has the ids of the last 4,096 deleted topics. After more deletions between two backups, or a rebuild of the manifest,
+//!   any missing topic counts as deleted.
+//!
+//! # Reports that can be wrong
+//!
+//! - A crashed store that has lost its journal needs a repair even if the journal was empty. So does one that had no journal and has
+//!   lost its manifest.
+//! - A full copy-on-write disk can keep a loss in the manifest although the topic was deleted or the segment was put back since the last
+//!   checkpoint.
+//! - If the manifest is replaced by an older copy from the same run, the store can report a false loss after a crash. A repair clears it.
+//! - If a segment is lost before the manifest has it, and the log starts inside a journalled batch, the store reports that batch as lost
+//!   and saves it to a `.cut` file. `kseg repair` restores it if it runs before the open.
+//! - Without the manifest or its seal, a backup during a compaction can mistake compacted records for lost ones, and fail. A later one
+//!   succeeds.
+//! - If the manifest is damaged while the store runs, a segment that expires just before a crash, or on a full disk, can be reported as
+//!   lost.
 
 mod codec;
 mod copy;

@@ -1,7 +1,5 @@
 //! The rule that decides whether missing offsets are a loss. Readers, the verifier and repair all apply it.
 //!
-//! `docs/recovery.md` describes how each command reports a gap.
-//!
 //! The first row that matches applies.
 //!
 //! | Evidence | GapStatus |
@@ -19,6 +17,20 @@
 //! | Anything else | Unexplained |
 //!
 //! Marks of compaction are several gaps, or a batch with fewer records than offsets, in the first 4 MiB of a segment.
+//!
+//! # How the commands report a gap
+//!
+//! | Command | Lost | Unexplained |
+//! |---|---|---|
+//! | `cat` | Warns, and exits with 1 | Warns |
+//! | `verify` | Error K005 or K019 | Warning K019 |
+//! | `doctor` | Error | Warning `offset-gap` |
+//! | `repair` | Reports the loss, and fills a gap after the first segment with empty batches | Reports the gap and leaves it |
+//!
+//! - After an unexplained gap, `repair` removes the epochs before the first segment, unless the topic may be tiered.
+//! - Only `doctor` and `repair` apply `--metadata-dir` and `--server-properties` to this rule, so they can decide more gaps.
+//! - `cat` checks only the gaps between segments, and reads no transaction index or snapshot to do so.
+//! - A store's reader cannot warn. For a gap inside a segment or in an open log, it fails only if the topic never had a `cleanup.policy`.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -10,6 +10,8 @@
 //! A store runs its removals itself, without a delay. Its calls only run those of the other queues.
 //!
 //! The call that finds the disk full can hold any lock of a log. A removal therefore takes none of them.
+//!
+//! Outside a store, each roll and each deletion queries the free space once while deleted files await their removal.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

@@ -1,7 +1,7 @@
 //! Replaces the previous backup with the staged one, atomically for everything that opens the directory.
 //!
 //! While the directory is not a whole backup, a notice takes the place of `kseg-topics.json`. It makes the file invalid,
-//! so no release opens the directory for writing.
+//! so nothing opens the directory for writing.
 //!
 //! | Notice | Staged manifest | State |
 //! |---|---|---|
@@ -11,6 +11,10 @@
 //!
 //! The staging folder holds the manifest and the other files of the root. Its presence shows that staged files may exist
 //! elsewhere: those of a partition are in the partition's folder, because a power loss can tear a move between folders.
+//!
+//! A first backup and a restore write the files of all partitions, and then sync them concurrently. Each file with contents and each
+//! folder takes one sync, which makes five for a small partition. A segment of 1 MiB or more is also synced as soon as it is copied.
+//! A restore runs recovery only for a broker's directory, and for a store with producer ids or lost records, which takes further syncs.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

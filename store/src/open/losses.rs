@@ -1,4 +1,19 @@
 //! Opening a store that has lost files: recognizing the loss, and keeping their topics unavailable.
+//!
+//! # Plain copies
+//!
+//! The first open recognizes a copy of a running or crashed store by the directory's inode number and creation time. A crashed store that
+//! was moved to another disk looks like such a copy, so the open accepts only the loss of a partition's newest records. On a file system
+//! whose inode numbers change with each mount, every crashed store counts as a copy.
+//!
+//! - A copy whose logs or journal end early is repaired. Later losses need a repair, as in the original.
+//! - A copy with damaged records, with records after missing ones, or without a folder or a file of the journal fails to open. That can
+//!   happen if a checkpoint ran during the copy, if the store was opened or closed, if it created its journal, if a topic was created or
+//!   deleted, or if the copy's first open is interrupted.
+//! - In a copy that was made during a compaction, the segments that were already merged become `.cut` files. The open fails if an older
+//!   manifest shows compacted offsets as lost.
+//! - If a closed store is copied over an earlier copy, the remains of that copy become `.cut` files. If it was of a running store, its
+//!   deleted topics become `-stray` folders. Readers ignore both.
 
 use std::collections::BTreeMap;
 

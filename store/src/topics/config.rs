@@ -66,7 +66,9 @@ impl TopicConfig {
         Self::default()
     }
 
-    /// Sets the number of partitions, from 1 to 10,000. It cannot be changed later. Default: 1.
+    /// Sets the number of partitions, from 1 to 10,000. Default: 1.
+    ///
+    /// An open store cannot change it. `kseg topics alter --partitions` adds partitions to a closed one.
     pub fn partitions(mut self, count: u32) -> Self {
         self.partitions = Some(count);
         self

@@ -2,6 +2,13 @@
 //!
 //! A large store that was closed cleanly trusts its manifest, and checks a topic's files on first use. A visit to each
 //! folder would make every open pay for all topics. Only the first partition is opened with its topic; see [`slot`](super::slot).
+//!
+//! Up to 64 partitions, the store's open compares the names and sizes of the files, and opens the topics with retention or compaction.
+//! `Topic::partitions`, `topic_async`, a change of settings, a backup, retention and compaction open all partitions of a topic. So does
+//! `Store::topic` with `truncate_corrupt`.
+//!
+//! The call that opens a partition returns any error in its files. If that is the first partition, or one that the store's open has
+//! checked, the whole topic is unavailable. Otherwise the other partitions keep working. A repair on first use is a background error.
 
 use std::collections::BTreeMap;
 

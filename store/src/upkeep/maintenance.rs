@@ -19,6 +19,8 @@
 //!
 //! After a crash, `open` applies the limits if a partition is far above its size limit, unless it offloads its segments
 //! or the maintenance interval exceeds a minute.
+//!
+//! A segment of 4 MiB or more also rolls when it exceeds the free space, so that retention has older segments to free on a full disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

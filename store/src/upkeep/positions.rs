@@ -1,4 +1,16 @@
 //! Loading the positions past damage, and restoring the internal topic and the snapshot from memory.
+//!
+//! - A lost snapshot is written again, and a topic that is lost while the store runs is restored from memory.
+//! - The snapshot restores the lost records that it covers. That needs a repair only if a segment is missing, shortened or zeroed, and
+//!   the topic has later records.
+//! - If later records are lost, a repair returns the consumer to its last intact save, or to the start without one. A save that moved it
+//!   backwards still applies.
+//! - If both are lost, a repair returns consumers to the start, unless they have a later save. Until the next open, new consumers also
+//!   begin there.
+//!
+//! A consumer that returns to deleted records skips them, and `take_skipped` returns their offsets. `position_losses` lists a consumer
+//! until it starts or saves again, but a position that was lowered to the end of its partition is reported only by that open.
+//! A backup or a plain copy can lack the snapshot until its first open. A record that is not a position is ignored with a warning.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,8 +1,16 @@
-//! Checks the table of `docs/costs.md`. It counts work, and never time.
+//! Checks the tables of `docs/costs.md`. It counts work, and never time.
 //!
 //! Each call runs at one size, and with ten times the data in each [dimension](table::Dimension). The simulation runs
 //! all threads on one real thread and in a fixed order, so the counts include background work and repeat exactly.
 //! Pass `--nocapture` to see them.
+//!
+//! Each call runs after a restart, warm, and after an idle period. The counts of appends, flushes, rolls, truncations and lookups are
+//! also pinned.
+//!
+//! A broker's calls run with ten times the producers, open transactions, transactions above the high watermark, aborts or leader epochs.
+//! For these calls, the test also counts the instructions of the calling thread with Valgrind, and allows a quarter more. That reveals
+//! even a loop that allocates nothing. The other calls and the first append of an epoch have no such check. The README's test command
+//! counts instructions for one of these five quantities, and the nightly run for all. Without Valgrind, that part prints `SKIPPED`.
 #![cfg(not(loom))]
 
 mod broker_calls;

@@ -25,6 +25,9 @@
 //!
 //! If recovery has truncated a log, a replay removes the warning and the `.cut` file only if it has restored the
 //! offsets of all truncated batches.
+//!
+//! `Store::open`, each open of a `LogDir` or `LogManager`, a repair and the commands that write replay the journal. An open of a `Log` on
+//! one partition fails instead, and a trim refuses the partitions that need a replay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -6,6 +6,9 @@
 //!
 //! The file is in the log's folder, and has only the keys that a caller has set. It is replaced atomically and durably. Kafka
 //! ignores it.
+//!
+//! A `LogDir` or the tool that opens the parent applies these settings, and the topic's own settings take precedence. On a full disk, a
+//! log opens with its new settings and saves them at its close. If they change retention or compaction, it first removes the old file.
 
 use std::path::Path;
 

@@ -1,13 +1,10 @@
-//! The three encodings that hide data from earlier releases.
+//! The three values that the files about topics store without a field of their own.
 //!
-//! Those releases refuse unknown fields in the files about topics. Each value is therefore stored in a form that they
-//! accept and that has no effect on them.
-//!
-//! | Value | File | Encoding | An earlier release sees |
-//! |---|---|---|---|
-//! | The file's checksum | `kseg-topics.json` | A last line of spaces and tabs | White space |
-//! | The mark for lost settings | A topic's entry | `retention.bytes=-404` | No size limit |
-//! | The [seal](super::seal), with the directory's identity | `kseg-topics.changes` | A number in the name of a deleted topic | The deletion of a topic that does not exist |
+//! | Value | File | Encoding |
+//! |---|---|---|
+//! | The file's checksum | `kseg-topics.json` | A last line of spaces and tabs |
+//! | The mark for lost settings | A topic's entry | `retention.bytes=-404` |
+//! | The [seal](super::seal), with the directory's identity | `kseg-topics.changes` | A number in the name of a deleted topic |
 //!
 //! A closed store has its seal in an extra field of `.kafka_cleanshutdown` instead.
 //!
@@ -35,7 +32,7 @@ pub(crate) fn is_altered(file: &[u8]) -> bool {
 
 // Lost settings
 
-/// The setting that marks a topic whose own settings are lost. To Kafka and to earlier releases, it means no limit.
+/// The setting that marks a topic whose own settings are lost. To Kafka, it means no limit.
 pub const LOST_SETTINGS: (&str, &str) = ("retention.bytes", "-404");
 
 // The seal

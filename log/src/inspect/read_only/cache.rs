@@ -5,6 +5,9 @@
 //!
 //! A folder's stamp does not cover the sizes of its files. A reader compares the size of each sealed segment that it opens,
 //! and discards the listing if it differs.
+//!
+//! For 20 ms after a change of the folder, each call costs as much as a handle's first. That period is 2 s if the file system has coarse
+//! times. It never ends if the folder's time is in the future.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

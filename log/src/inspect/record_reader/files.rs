@@ -1,4 +1,6 @@
 //! Reading durable records from the files of a log that is closed, or open in another process.
+//!
+//! A reader starts with one batch, and its reads grow to 256 KiB. Records that it must sync are read 256 KiB at a time from the start.
 
 use std::sync::Arc;
 

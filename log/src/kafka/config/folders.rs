@@ -1,4 +1,7 @@
 //! The topics that a data directory's folders belong to.
+//!
+//! A directory with more than 64 topics or partitions keeps track of its folders in memory. It must be closed before partition folders
+//! are copied into it.
 
 use std::collections::BTreeSet;
 use std::path::Path;

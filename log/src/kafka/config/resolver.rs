@@ -1,4 +1,7 @@
 //! Determines the configuration of each topic in a data directory, and whether it is known.
+//!
+//! A directory belongs to a broker if it has `meta.properties`, `bootstrap.checkpoint`, a metadata log, a clean shutdown marker with a
+//! broker epoch, or an internal topic written by a broker. The metadata log counts only if its cluster and topic ids match.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

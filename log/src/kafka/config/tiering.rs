@@ -1,4 +1,16 @@
 //! Signs in a data directory that a broker moves a partition's segments to remote storage.
+//!
+//! One sign is a leader epoch that starts below the first segment. The other is an entry in `log-start-offset-checkpoint` that is not
+//! above that segment. A crash during retention or the loss of a whole first segment can leave the same signs in another topic.
+//!
+//! | Configuration | The topic is treated as tiered if |
+//! |---|---|
+//! | The metadata log is available | It sets `remote.storage.enable=true`. No other source overrules this |
+//! | Unknown | Either sign appears in one of its partitions |
+//! | `Log::open_replica` with `caller_stores_offsets` | The caller sets `remote_storage_enable`, or a broker's folder shows both signs |
+//!
+//! The log start entry and the earlier epochs of a tiered topic stay unchanged, and `log_start_offset` returns the first local offset.
+//! Readers warn that no segment holds the earlier offsets. If two directories hold the partition, neither copy is deleted.
 
 use std::collections::BTreeMap;
 use std::path::Path;

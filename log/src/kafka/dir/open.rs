@@ -16,6 +16,27 @@
 //! | `partition.metadata` is missing and `kseg-topics.json` has the topic ID | The file is recreated |
 //! | Two `kseg-topics.json` files have different IDs for a topic | Startup fails with both paths and IDs |
 //! | Two `kseg-topics.json` files disagree on a topic's configuration or partition count, as after a crash during a change | The first directory's configuration and the larger count are written to all directories. The conflict is logged |
+//!
+//! # Order of the steps
+//!
+//! All data directories of a node are locked and read before any is modified, so a rejected startup keeps their clean shutdown markers.
+//! A standalone log runs only the steps for a partition.
+//!
+//! ```text
+//! lock the directory; read the format version, the manifest and the checkpoints
+//!   |
+//! remove the clean shutdown marker
+//!   |
+//! replay the journal --------------+
+//!   |                              |      for each partition:
+//! open the other partitions -------+--->  1. compare its files with the manifest
+//!   |                                     2. resolve leftover files
+//! store: sync the recovered records       3. check the last segment, or after a crash scan from the recovery point
+//!   |                                     4. load the leader epochs and the producer state
+//! store: read the consumer positions      5. append the records of its pending file
+//!   |
+//! store: start the background tasks
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

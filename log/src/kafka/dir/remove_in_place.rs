@@ -7,6 +7,17 @@
 //! 3. The marker is durably removed before the folder's name is used again.
 //!
 //! The next open finishes an interrupted removal. After an error, so does the next call that takes the partition's lock.
+//!
+//! # Limits on overlayfs
+//!
+//! overlayfs copies a whole file of a lower layer when it is renamed or changed.
+//!
+//! - A segment that is unchanged since its log was opened is deleted without `file.delete.delay.ms`, to avoid the copy.
+//! - A deleted segment is still copied if a running backup needs it, or if one compaction swap or full truncation replaces more than 64.
+//!   That number is lower with few descriptors. A segment that becomes a `.cut` file is copied too.
+//! - After a kill during the deletion of a partition, the tool can report its records as missing.
+//! - Kafka ignores the marker. If a broker runs before kseg has finished the deletion, kseg later removes the records that the broker
+//!   has added, unless the partition has a new topic id.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

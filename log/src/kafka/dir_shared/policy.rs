@@ -1,4 +1,17 @@
 //! The mode of a recovery.
+//!
+//! | Recovery by | Protects durable records | Rolls are synced | Gap before journalled records |
+//! |---|---|---|---|
+//! | `open`, `open_unreplicated`, a store or the tool | Yes | Yes | The records wait |
+//! | `Log::open_replica` | No | No | The records wait |
+//! | `LogDir::open_replica` | With `protect_durable_records` | With `sync_before_roll` or `journal_bytes` | The records wait |
+//! | A store with `self_repair` | Yes | Yes | The partition fails to open, and the store's repair then fills the gap |
+//! | A store with only `truncate_corrupt` | No | Yes | Filled |
+//! | The replay of a journal | Yes | Yes | Follows the directory's mode. With `self_repair` on a full disk, the gap is filled |
+//! | The replay in `kseg repair` | Yes | Yes | Filled. With `--truncate`, the records go to a `.cut` file |
+//!
+//! For the last column, suppose that the segments end with offset 79 and the journal starts at 100. Either the journal's records wait in
+//! the pending file, or 80 to 99 are filled with empty batches, which accepts their loss.
 
 use super::mode::Mode;
 use crate::embedded::hooks::Repairer;

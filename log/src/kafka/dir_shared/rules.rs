@@ -1,4 +1,4 @@
-//! The rules in which the logs of an embedded directory differ from Kafka's.
+//! The rules in which the logs of a store, and of a `LogDir` without replicas, differ from Kafka's. Other logs have none of them.
 
 /// The rules for the logs of a data directory. They are fixed when it is opened.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +26,7 @@ pub(crate) struct DirRules {
     /// An append writes a new leader epoch to its file first, so that a full disk refuses the append and not its flush.
     pub(crate) writes_epochs_before_batches: bool,
     /// Segments are [lean](kseg_segment::SegmentConfig::is_lean).
+    /// A replay also opens segments this way, except in a broker's directory.
     pub(crate) has_lean_segments: bool,
 }
 

@@ -2,6 +2,18 @@
 //!
 //! If the scheduler would run them inline, they go to the pool for deferred work, which no awaited call uses.
 //! A log has at most one job there, so its tasks keep their order, and the tasks of different logs run concurrently.
+//!
+//! # What an append waits for
+//!
+//! - At a roll, it waits for the creation of the new files. In an unreplicated log, it also waits for the sync of the previous
+//!   segment's batches and of the folder. If all batches were durable already, it waits for the sync of that segment's indexes.
+//! - With `dirty`, it waits for writeback that has fallen behind.
+//! - It waits for one task if the log has 64 waiting, and for a flush if the timer for `flush.ms` gets no thread.
+//! - It writes the leader epoch file first if its epoch is below the log's latest, or more than 10,000 above it. Recovery would not trust
+//!   such a change from the batch alone. Unless rolls are synced, it does not wait for that file otherwise.
+//! - An `InlineScheduler` or a `ManualScheduler` runs the tasks of an append in that call.
+//!
+//! `Log::roll` waits for the flush of the previous segment, unless the scheduler has a thread. `Log::assign_epoch` waits for its file.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -2,6 +2,16 @@
 //!
 //! Writes and syncs still succeed on such a file. Every flush therefore checks the names of the files that it has synced. A roll,
 //! a close, a checkpoint of the journal and a store's maintenance check that of the active one.
+//!
+//! In a store, the effect depends on the file:
+//!
+//! - After the loss of an open active segment, the partition refuses appends until the store is reopened, and `close` fails. The journal
+//!   keeps the small commits since the change.
+//! - If that segment's descriptor was closed, the next write notices a missing file, with the same result. So does maintenance while
+//!   journalled records wait for the segment.
+//! - If an active segment is shortened in place, a read or `verify` reports the missing bytes as damage. Later appends are stored.
+//! - Another segment is missed by the call that needs it. The partition is then `Degraded`, and retention still deletes later segments.
+//! - The manifest is written again at its next sync.
 
 use kseg_format::Offset;
 

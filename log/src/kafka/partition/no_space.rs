@@ -3,6 +3,41 @@
 //! A deletion needs up to two new files: the start file, and the producer snapshot at the new first segment. Another program can
 //! take each freed block, so they are written over the time index of a deleted segment, which has an inode and a block.
 //! The deletion of the active segment also needs a new `.log` file, for which that segment gives up its offset index.
+//!
+//! # Files that do not fit
+//!
+//! A `Log`, a `LogDir` and a `RollingLog` open, read and delete without a free block or inode. XFS counts as full with less than about
+//! 190 KiB, because it then creates no file. They do without these files:
+//!
+//! - **The next segment**, if all records of the active one are deleted or have expired. An index of the active segment is emptied, and
+//!   renamed to the new `.log` file.
+//! - **The files that a partition's open needs.** `LogDir::open` warns, and opens the other partitions. Each use and each retention
+//!   check tries that one again.
+//! - **An index.** It stays in memory, and a later open rebuilds it. Recovery overwrites the old indexes in place.
+//! - **A producer snapshot.** It is left out, and the next open replays more batches. A close fails if the log has producers.
+//! - **`leader-epoch-checkpoint`.** A flush fails. Recovery or a deletion empties the file instead.
+//! - **`kseg-state`.** It is overwritten in place. If a copy-on-write disk refuses that, a deletion empties it until the next write.
+//! - **`kseg-needs`.** A deletion continues without it. The first `keep_markers_from` fails, but applies until the log is closed.
+//! - **`kseg-log-start`.** A standalone log uses `kseg-state`. In a `LogDir`, `delete_records_before_durable` deletes the earlier
+//!   segments itself, and writes the file over one of their indexes.
+//! - **New default settings of a `LogDir`.** They apply without being saved, with a warning.
+//! - **A `.cut` file.** The data moves in pieces. If none fits, a torn write is truncated without a copy, and reported. Other damage
+//!   fails the open.
+//! - **Journalled records that a power loss took from their segment.** `LogDir::open` keeps the journal, and the first append or flush
+//!   with space writes them.
+//!
+//! If all records are deleted and the active segment is larger than the free space, `delete_old_segments` and
+//! `RollingLog::delete_before` roll and delete that segment too.
+//!
+//! # Cases that need space
+//!
+//! - The deletion of an active segment that has lost both index files needs a new file. The inactive segments are deleted first.
+//! - A broker's directory needs a new `.lock` file after a shutdown, because kseg removes that file there as Kafka does.
+//! - A roll needs a block for an aborted transaction that is not in its index yet. A compacted or tiered log needs one for an unwritten
+//!   leader epoch.
+//! - The first durable deletion in a partition of a `LogDir` needs a block if it frees no segment.
+//! - Compaction, and a change of a topic in an open `LogDir`, need free blocks and inodes.
+//! - A copy-on-write file system needs space even to overwrite.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //! offsets.
 //!
 //! Source: Kafka `LogLoader`. Unlike Kafka, kseg saves the data it truncates and tolerates unrecognized
-//! files. `docs/recovery.md` has an overview.
+//! files. `docs/operating.md` describes recovery for users.
 //!
 //! # Detecting a clean shutdown
 //!

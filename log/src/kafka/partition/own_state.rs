@@ -7,6 +7,8 @@
 //! | A deletion or a truncation | Synced before any segment changes |
 //!
 //! Lock order: the writer lock, the checkpoint, the marks.
+//!
+//! A durable append therefore takes four calls: the write, the sync, a check of the file's name, and the write of the durable end.
 
 use std::sync::{Arc, Weak};
 

@@ -1,4 +1,6 @@
 //! Appending one record as a batch of its own.
+//!
+//! It costs as much as a `BatchWriter` that flushes each record.
 
 use std::cell::Cell;
 

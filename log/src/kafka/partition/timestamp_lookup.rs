@@ -1,4 +1,11 @@
 //! Looking up offsets by timestamp.
+//!
+//! The first search after an open reads the end of the indexes of each segment that it passes. In the matching segment, it scans from
+//! the previous entry of the time index, which can be far away if the timestamps are not in order.
+//!
+//! A time index must be known to be complete before a search skips the segment, retention deletes it or appends continue in it. kseg
+//! marks an index that it has written or checked. Without that mark, it reads the batch headers after the last entry once. A read-only
+//! handle cannot write the mark, so it reads those headers again each time that it lists the folder.
 
 use std::sync::Arc;
 

@@ -5,6 +5,9 @@
 //!   and an open after a kill syncs the names that it has inherited.
 //! - A truncation first flushes its log and commits a *release*, which voids that log's earlier chunks. In a store, it frees
 //!   all entries instead.
+//!
+//! A truncation within the active segment takes one sync, unless it also removes a snapshot, an aborted transaction or a leader epoch, or
+//! lowers a checkpoint. The first one checks the indexes of its segment.
 
 mod exact;
 

@@ -7,7 +7,7 @@
 //! A maintenance check appends an *update* with the changed positions, which supersedes the earlier notices. It then commits
 //! the update by writing the file's length to the *seal*. Otherwise a shortened file would pass as an older, complete one.
 //!
-//! The keys of updates and of the seal belong to no topic, so release 0.1.2 reads them as harmless notices.
+//! The keys of updates and of the seal belong to no topic.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -77,7 +77,7 @@ impl Oracle {
         })
     }
 
-    /// Returns whether no intact file may show that the log had reached `offset`. See the limits in `docs/lost-files.md`.
+    /// Returns whether no intact file may show that the log had reached `offset`. See the limits in `log/src/files/manifest.rs`.
     pub(super) fn may_be_unclaimed(&self, place: Place, offset: u64) -> bool {
         (self.may_lack_claims && offset >= self.partition(place).claimed)
             || (self.is_outside && !self.damage.is_empty())

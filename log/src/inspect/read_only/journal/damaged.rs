@@ -1,4 +1,14 @@
 //! The damaged frames that a reader has passed, and their effect on each partition.
+//!
+//! A reader fails with `ReplayNeeded` if the journal is damaged, or if the partition has a pending file or lacks earlier records. Without
+//! a writer, it checks the whole journal first. Only on Linux can it find out whether there is a writer. With one, these rules apply:
+//!
+//! | The damaged frame | The reader |
+//! |---|---|
+//! | Has only records of other partitions | Continues |
+//! | Has the reader's next record, or a deletion | Fails with `ReplayNeeded` |
+//! | Is so new that the writer may still be writing it | Waits there |
+//! | Is too damaged to show its contents | Fails at the end of its log. Before that, it can return records that the frame deleted |
 
 use std::collections::HashMap;
 

@@ -1,6 +1,34 @@
 //! Decides whether recovery truncates a damaged log. This module does no I/O.
 //!
-//! The table of decisions in `docs/recovery.md` has the same order as [`judge_damage`]. A test checks that it is complete.
+//! A crash cannot damage records that were already durable. A log that protects them therefore refuses to truncate below its recovery
+//! point, or where other files show that the batch was flushed. Other damage looks like a torn write.
+//!
+//! The first matching row applies. The first row is about a gap, and the others are about the first invalid batch, in the order of
+//! [`judge_damage`]. A test checks that the table is complete. A base offset is *raised* if damage has increased it, as in batches at
+//! 10, 75 and 12.
+//!
+//! | Decision | Condition |
+//! |---|---|
+//! | `Refuse(GapBeforeLastBatch)` | The last valid batch of an unreplicated log follows a gap that nothing explains. See below. |
+//! | `Refuse(RaisedOffset)` | An unreplicated directory fills gaps, and a base offset was raised. |
+//! | `Truncate(Unprotected)` | Neither the mode, a pending file nor the rule `protects_after_deleted` protects durable records. |
+//! | `Truncate(UnwrittenTail)` | The log ends in zeros, or in an incomplete batch that hides no intact one. See below. |
+//! | `Refuse(BelowRecoveryPoint)` | The damage is below the recovery point, or below the end in a store's manifest. |
+//! | `Truncate(UnsyncedRolls)` | Rolls are not synced, and no records wait in a pending file. |
+//! | `Refuse(SealedSegment)` | A later segment has data. |
+//! | `Refuse(RaisedOffset)` | A base offset was raised. |
+//! | `Refuse(BeforeJournal)` | The journal has only later records, so the batch was flushed. |
+//! | `Refuse(ChangedBytes)` | Intact batches follow that the journal lacks, and a lost write cannot explain the damage. See below. |
+//! | `Truncate(InterruptedWrite)` | Any other damage, also if one flipped bit would explain it as well as a lost sector. |
+//!
+//! - `GapBeforeLastBatch` applies if the log protects durable records or fills gaps, and the batch starts above the log start and ends
+//!   above the recovery point. A compacted log without a record of its contents is exempt. In a standalone log, the batch must also
+//!   end at the recovery point without the gap. Otherwise the gap is reported as lost offsets.
+//! - `UnwrittenTail` applies below the recovery point only in a store, whose manifest reports the loss.
+//! - A lost write cannot explain the damage if no sector of the batch ends in zeros, or if its checksum is still right.
+//!
+//! `Refuse` fails the open with `RecoveryRefused`, whose message has the reason. A replica and the tool get `DurableRecordsCorrupt`,
+//! and the reason is logged.
 
 #[cfg(all(test, not(loom)))]
 mod tests;

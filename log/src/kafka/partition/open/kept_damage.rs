@@ -4,6 +4,11 @@
 //! them, so that records can be read and deleted until a repair fits.
 //!
 //! Interrupted writes must not become damage in this way, so they are moved to their `.cut` file in pieces.
+//!
+//! Recovery copies the last piece to the end of the `.cut` file, shortens the segment, and repeats. If a crash interrupts this, the
+//! `.cut` file starts with zeros, and the next open saves the remaining bytes to `.cut.1`. The move stops if shortening the segment frees
+//! nothing: another process can take the blocks, and btrfs frees only whole extents. The rest then stays in its segment, is reported, and
+//! needs a repair. The `kseg` tool does not move data in pieces.
 
 use std::sync::Arc;
 

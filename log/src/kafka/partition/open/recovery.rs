@@ -1,4 +1,8 @@
-//! Crash recovery: validating unflushed segments, truncating a torn tail and repairing transaction indexes.
+//! Crash recovery: validating unflushed segments, truncating a torn write and repairing transaction indexes.
+//!
+//! Recovery starts at the segment of the recovery point, or at a resume point in that segment. It checks the framing, checksum and
+//! offset order of every later batch, and rebuilds the indexes, leader epochs and producer state. An I/O error fails the open, and
+//! never causes a truncation.
 //!
 //! After an unclean open, bytes past the recovery point count as durable only once they are read from the device or written
 //! again.
@@ -6,6 +10,7 @@
 //! After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean, so reading or syncing them again proves nothing.
 //! Recovery therefore syncs every cached part of a segment past the recovery point, and compares it with the device. Unless a direct read
 //! confirms a part, it is evicted and read back. A part that differs, stays cached or cannot be read back is written again and synced.
+//! Direct reads are used on ext4 and XFS with Linux 6.1 or later.
 //!
 //! A store names each part in an empty `kseg-evicting.…` file from its eviction until its rewrite. If recovery stops in between, the next open
 //! or repair overwrites the blocks of that part that have become unreadable with zeros. They were never durable.

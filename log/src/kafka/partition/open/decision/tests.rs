@@ -125,7 +125,7 @@ impl Case {
 /// A decision and its condition.
 type Row = (Decision, fn(&Case) -> bool);
 
-/// The table of the manual. The first matching row applies.
+/// The table in the module's header. The first matching row applies.
 const TABLE: [Row; 10] = [
     (Refuse(RaisedOffset), |case| case.is_raised && case.is_embedded && case.mode.on_gap == OnGap::Fill),
     (Truncate(Unprotected), |case| !case.is_protected()),
@@ -210,27 +210,13 @@ fn only_an_unexplained_gap_in_a_checked_log_is_refused() {
     }
 }
 
-const MANUAL: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/guides/recovery.md"));
-
-/// Returns the code in the first column of the table under `heading`.
-fn names_in_manual(heading: &str) -> Vec<&'static str> {
-    let section = MANUAL.lines().skip_while(|line| *line != heading).skip(1);
-    let section = section.take_while(|line| !line.starts_with('#'));
-    section.filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect()
-}
-
 #[test]
-fn the_manual_lists_every_decision_in_order() {
+fn the_header_lists_every_decision_in_order() {
+    let lines = include_str!("../decision.rs").lines();
+    let listed = Vec::from_iter(lines.filter_map(|line| line.strip_prefix("//! | `")?.split('`').next()));
+
     let decisions = [Refuse(GapBeforeLastBatch)].into_iter().chain(TABLE.map(|(decision, _)| decision));
     let names = Vec::from_iter(decisions.map(|decision| format!("{decision:?}")));
 
-    assert_eq!(names_in_manual("### Decisions"), names);
-}
-
-#[test]
-fn the_manual_lists_every_rule() {
-    let rules = format!("{:#?}", DirRules::EMBEDDED);
-    let names = Vec::from_iter(rules.lines().filter_map(|line| Some(line.trim().split_once(':')?.0)));
-
-    assert_eq!(names_in_manual("### Rules of an embedded directory"), names);
+    assert_eq!(listed, names);
 }
