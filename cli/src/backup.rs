@@ -1,4 +1,14 @@
 //! `kseg backup`: creates or updates a consistent copy of a store.
+//!
+//! The source is not changed, but the segments that are copied are synced, and the checksum of each copied batch is checked.
+//! A broker's directory is refused. The target counts as a backup of this store if one of these holds:
+//!
+//! - The two share a topic id or `kseg-store-id`.
+//! - The backup was made from the same directory, and the store has since deleted every topic in it.
+//! - The store has no id, because only tools have written it, and the two share a batch in each topic.
+//!
+//! If a backup is interrupted after it has replaced the previous one, `Store::open` or the next backup completes it. Until then, other
+//! commands report an unfinished backup.
 
 use std::path::PathBuf;
 

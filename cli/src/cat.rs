@@ -1,4 +1,12 @@
 //! `kseg cat`: prints a partition's records, one per line.
+//!
+//! `--end-time` stops at the first record at or after that time, even if later records have earlier timestamps. `-o -N` does not count
+//! gaps or transaction markers. With `read_committed`, it and `-o latest` count from the last stable offset. With `skip_aborted`,
+//! `-o -N` does so if one of the last N records is in an open transaction. The exit code is 1 if damage, a lost segment or an
+//! unexplained gap may hide a marker.
+//!
+//! For a single `.log` file, the log start offset is ignored, and markers are searched in the later segments of its folder. For a data
+//! directory, internal topics are included, and an unreadable partition does not stop the others.
 
 mod archived;
 mod filter;

@@ -1,4 +1,9 @@
 //! Opens a data directory for inspection or for writing.
+//!
+//! Commands that write maintain the offset checkpoint files and the clean shutdown marker. A command that fails to start leaves the
+//! marker unchanged. Outside a broker's directory they also keep a manifest, unless the directory holds a standalone log.
+//!
+//! A malformed offset checkpoint file is reported and treated as empty. It is saved as `<name>.damaged` before it is rewritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -194,7 +199,7 @@ impl DataDir {
         Ok(log)
     }
 
-    /// Raises the high watermark to the log end in a standalone directory. Returns whether it moved.
+    /// Raises the high watermark to the log end outside a broker's directory. Returns whether it moved.
     ///
     /// A broker's high watermark depends on the other replicas, so it is never raised.
     pub(crate) fn commit(&self, log: &Log) -> bool {
@@ -236,12 +241,12 @@ impl DataDir {
     }
 }
 
-/// Returns whether `folder` is a lone `Log`. A command opens it without its parent, whatever its name.
+/// Returns whether `folder` is a standalone log. A command opens it without its parent, whatever its name.
 pub(crate) fn is_lone_log(folder: &Path) -> bool {
     folder.join(own_files::STATE).exists() && inspect::is_lone_log(&StdBackend::new(), folder)
 }
 
-/// Works like [`DataDir::open_log`] for a lone log.
+/// Works like [`DataDir::open_log`] for a standalone log.
 pub(crate) fn open_lone_log(
     folder: &Path,
     options: OpenOptions,

@@ -1,4 +1,31 @@
 //! `kseg doctor`: a ranked diagnosis of a node or one of its directories.
+//!
+//! These findings have thresholds:
+//!
+//! | Finding | Severity | Condition |
+//! |---|---|---|
+//! | `metadata-version` | error; warning if running | Below 3.3-IV3, or below 3.7-IV2 on a stopped broker with several log directories |
+//! | `descriptor-limit`, `mmap-limit` | warning | 80% of the limit is needed |
+//! | `hanging-transaction` | warning | An open transaction has been idle for 20 minutes |
+//! | `future-timestamp` | warning | An indexed timestamp is over an hour ahead |
+//! | `retention`, `compaction` | warning | The work is an hour overdue. The retention of tiered topics is not checked |
+//! | `retention` | advice | A segment spans twice `retention.ms` |
+//! | `compaction` | advice | Half of a log, and at least 256 MiB, is waiting for compaction |
+//! | `unused-folder` | advice | A `-stray` folder, or a `-delete` folder older than an hour |
+//! | `slow-start` | advice | The next start recovers 1 GiB or 500 segments |
+//! | `small-segments` | advice | 500 or more segments average under 1 MiB |
+//! | `tiny-batches` | advice | 1,000 or more recent batches average under 256 bytes |
+//!
+//! These errors are only warnings in some cases:
+//!
+//! | Finding | A warning if |
+//! |---|---|
+//! | `server-properties` | It concerns the file's encoding or a ZooKeeper broker |
+//! | `file-owner` | The broker's user is uncertain, or the file is `server.properties` |
+//! | `stray-folder` | The directory is not a broker's |
+//! | `node-identity` | Only `directory.id` is missing |
+//! | `missing-partition` | The partition has other replicas and no recovery point |
+//! | `lost-records` | A crash explains the missing records |
 
 mod assignment;
 mod changing;

@@ -1,4 +1,9 @@
 //! `kseg groups`: committed offsets and lag.
+//!
+//! Deleted offsets and aborted commits are omitted. The lag includes records above the high watermark. The replay of a partition stops
+//! at a damaged batch, and the offsets read until then are printed with a warning. Memory use grows with the number of rows.
+//!
+//! The progress of share groups and unknown groups is not read, so `--topic` does not hide them.
 
 mod replay;
 mod report;

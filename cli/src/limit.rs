@@ -1,4 +1,6 @@
 //! Parses the size limits that make a command delete data.
+//!
+//! A number from 2 to 999 without a unit is refused, because the unit is probably missing.
 
 use kseg_io_backends::internal::units::parse_size;
 

@@ -2,6 +2,9 @@
 //!
 //! A command that covers a whole directory or partition ends with [`report`], so that it does not succeed over a loss that
 //! its own reads did not reach.
+//!
+//! A partition folder that was moved or removed counts as lost while an offset checkpoint file lists it. Without reading records, a
+//! broker's inner segment that is gone with its indexes is not noticed.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -77,7 +80,7 @@ fn of_directory(
     Ok(losses)
 }
 
-/// Returns whether `folder` has the checkpoint of a lone log, or an index without its `.log` file.
+/// Returns whether `folder` has the checkpoint of a standalone log, or an index without its `.log` file.
 fn has_own_evidence(folder: &Path) -> bool {
     let entries = folder.read_dir().into_iter().flatten().flatten();
     let names = HashSet::<PathBuf>::from_iter(entries.map(|entry| entry.file_name().into()));

@@ -1,4 +1,7 @@
 //! Finds a node's directories in its `server.properties`.
+//!
+//! They are `log.dirs` (or else `log.dir`, or else `/tmp/kafka-logs`) and `metadata.log.dir`. As in Kafka, a byte order mark hides the
+//! setting on the first line. It is a usage error if a relative path does not exist, or if none of the directories exists.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

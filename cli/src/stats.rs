@@ -1,4 +1,7 @@
 //! `kseg stats`: statistics about batches, records, indexes and keys.
+//!
+//! After unreadable data, the scan resumes at the next segment. `payload` counts uncompressed keys, values and headers, and
+//! `mean_interval` the log bytes between index entries. A key is shown up to 256 bytes, and a longer one is not decoded.
 
 mod top_keys;
 

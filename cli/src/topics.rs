@@ -25,7 +25,7 @@ use crate::ui;
 
 /// Creates, lists, describes, alters, deletes and restores the topics of a data directory.
 ///
-/// A standalone directory, which no broker uses, stores its topics in kseg-topics.json. Brokers ignore that
+/// A directory that no broker uses stores its topics in kseg-topics.json. Brokers ignore that
 /// file. Topics created by a broker are listed too. Their configuration comes from the metadata log
 /// (--metadata-dir) and --server-properties; any other value is shown as unknown, or as null in JSON.
 ///

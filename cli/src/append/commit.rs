@@ -1,4 +1,6 @@
 //! Committing appended records by advancing the high watermark.
+//!
+//! Outside a broker's directory, the high watermark advances every 5 seconds and on exit.
 
 use std::time::{Duration, Instant};
 
@@ -13,10 +15,10 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The commit state of one `kseg append`.
 pub(super) struct Commits<'a> {
-    /// `None` for a lone log, which commits its records when it syncs them.
+    /// `None` for a standalone log, which commits its records when it syncs them.
     data: Option<&'a DataDir>,
     log: &'a Log,
-    /// Whether each batch needs a sync. A lone log would remember the setting `flush.messages`.
+    /// Whether each batch needs a sync. A standalone log would remember the setting `flush.messages`.
     syncs_batches: bool,
     end: Offset,
     checkpointed: Instant,
@@ -34,7 +36,7 @@ impl<'a> Commits<'a> {
         self.end > previous && self.data.is_none_or(|data| data.commit(self.log))
     }
 
-    /// Syncs a new batch of a lone log, if `--durable` requires that.
+    /// Syncs a new batch of a standalone log, if `--durable` requires that.
     pub(super) fn sync_batch(&mut self) -> Result<()> {
         if self.syncs_batches && self.commit() {
             self.log.sync()?;

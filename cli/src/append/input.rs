@@ -1,6 +1,10 @@
 //! Reads lines from a file or pipe.
 //!
 //! Reads run on a background thread, so an idle pipe does not keep the writer from sending a pending batch.
+//!
+//! Input with keys, timestamps or JSON may start with a byte order mark, which is removed. UTF-16 is stored as UTF-8, and an unpaired
+//! surrogate becomes U+FFFD without a warning. Plain lines can be binary, so they are converted only with `--strip-bom`. UTF-16
+//! without a mark is not converted: its NUL bytes cause a warning, or an error in JSON.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -1,4 +1,13 @@
 //! Decodes a JSON line, as written by hand, by `kseg cat --json` or by `kcat -J`.
+//!
+//! - Blank lines, CRLF and the letter case of a field name are ignored.
+//! - A key or value that is an object with only the strings `enc` and `data` is decoded.
+//! - In a line of `kcat -J`, `payload` is the value, and binary data is preserved.
+//! - An unknown or repeated field is an error, except for the fields that `kcat` and `kseg` add.
+//! - An array of records, comments, CR line ends and pretty-printing are errors that say how to convert the input.
+//! - A line without a timestamp gets the current time. With `--timestamps field`, it gets none, with one warning.
+//! - A timestamp that looks like another unit, or a small number such as `2024`, is an error. With `--timestamps field` or in a line
+//!   of `kcat` or `kseg`, it is stored as milliseconds, and one that looks like another unit causes one warning.
 
 use std::fmt;
 

@@ -1,4 +1,7 @@
 //! Parses an input line into a record's key, value, headers and timestamp.
+//!
+//! A timestamp may be in double quotes. It may have a fraction or an exponent if its value is a whole number of milliseconds.
+//! A blank line is a record, unless it lacks a timestamp or a tab that the format requires.
 
 use std::fmt::Display;
 use std::io::Write as _;

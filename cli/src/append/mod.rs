@@ -47,10 +47,10 @@ use warnings::Warnings;
 /// A missing partition is created, unless it is beyond the partition count of its topic.
 ///
 /// DIR is the partition folder, named TOPIC-PARTITION. Its parent is the data directory, which is locked so
-/// that no broker or other kseg process can write to it. DIR can also be the folder of an existing lone log, with any name.
+/// that no broker or other kseg process can write to it. DIR can also be the folder of an existing standalone log, with any name.
 /// Only that log is locked then, and it keeps its own settings.
 ///
-/// In a standalone directory the records are committed: the high watermark moves to the log end. In a broker's directory
+/// Outside a broker's directory, the high watermark moves to the log end. In a broker's directory
 /// it stays where it is, a warning is printed, and internal topics require --force.
 ///
 /// A line may contain any byte except a newline. The final newline is optional. A summary with the appended
@@ -226,7 +226,7 @@ fn open_input(args: &AppendArgs) -> Result<(Input, StopSignal)> {
     Ok((input, stop))
 }
 
-/// Appends the input, closes the log or its directory, and prints the summary. A lone log has no `data` directory.
+/// Appends the input, closes the log or its directory, and prints the summary. A standalone log has no `data` directory.
 fn append_and_close(
     args: &AppendArgs,
     name: &str,

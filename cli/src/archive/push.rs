@@ -1,4 +1,8 @@
 //! `kseg archive push`: uploads a directory once or repeatedly.
+//!
+//! `--force` moves the records that it discards to the archive's history, but erases a topic that is past its own `retention.ms`.
+//! `--follow` prints a persistent warning or error once, and ends early only if the archive refuses it as a writer. For a running
+//! broker, the final upload warns if it left out records above the checkpointed high watermark.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -5,6 +5,9 @@
 //! | `-o N` | Two for the first block, which has about 256 KiB |
 //! | `--time` | Two more for the search |
 //! | `--follow` | One listing each second, and the manifest when it changes |
+//!
+//! `URL/events-0` is the newest topic named `events`, and `URL/<topic id>-0` is any topic. Each block is verified before it is printed.
+//! `read_committed` also downloads the records before the start position, because an archive has no producer snapshots.
 
 use std::time::{Duration, Instant};
 

@@ -3,6 +3,9 @@
 //! Partitions are opened one at a time on an overlay that absorbs recovery's writes and fixes each file's
 //! length at first access. If another process deletes, replaces or truncates a segment, the inspection is
 //! retried.
+//!
+//! A later run also deletes what has expired since the plan. Its sizes can differ by a few bytes, because batches with tombstones
+//! store the time of compaction.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,6 +4,9 @@
 //!
 //! The check covers each directory, its partition folders and all files in them, the checkpoints, `meta.properties` and
 //! `.lock`.
+//!
+//! The user is that of the running broker, or else the owner of the node's files. A closed parent directory or a read-only mount gets
+//! only a note, because a container can mount it differently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};

@@ -1,6 +1,19 @@
 //! Checks the metadata directory of a KRaft node, and reads the node's assignment from it.
 //!
 //! Source: Kafka `BootstrapMetadata`, `FileQuorumStateStore`, `KafkaRaftLog.createLog`, `MetadataVersion`.
+//!
+//! A missing metadata log is only a warning on a broker without the controller role. On a stopped node that is only a controller it is
+//! not checked, because the node may be new. A ZooKeeper broker has none, so its topic ids and assignments are not checked.
+//!
+//! A controller exits at a record that contradicts earlier ones. These checks stop at the first sign of a newer Kafka:
+//!
+//! | Subject | Contradiction |
+//! |---|---|
+//! | Broker, controller | It is not registered, or a broker has another epoch. A directory id is registered twice. |
+//! | Topic, partition | It does not exist, or a topic is created twice. The numbers of replicas and directories differ. |
+//! | ACL, SCRAM credential | It is removed but does not exist. |
+//! | Producer ids | The next id does not increase. |
+//! | Metadata transaction | It is nested, is in a snapshot, or ends without having begun. |
 
 use std::path::Path;
 

@@ -3,6 +3,8 @@
 //! The rules are those of `verify`, but the other segments and the checkpoints are not used. Index entries that refer
 //! to a damaged batch are printed but not compared with it. Entries after a truncated end of the `.log` file are
 //! errors.
+//!
+//! In an index, a snapshot or an offset checkpoint file, at most 100 separate places are reported.
 
 mod json_fields;
 mod metadata;

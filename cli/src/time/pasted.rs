@@ -1,6 +1,9 @@
 //! Parses times as other programs print them, such as `date`, `git log`, `systemctl status` and mail headers.
 //!
 //! The words can have any order. One must be a clock time and one a zone, and the rest must form a date.
+//!
+//! The zone is an offset, a name such as `Europe/Paris`, or a common abbreviation with one meaning. `CST`, `CDT`, `PST`, `IST` and `BST`
+//! have several, so they are refused. So is a weekday that does not match the date.
 
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::{Offset, TimeZone};

@@ -2,6 +2,15 @@
 //!
 //! A broker serves each fetch from one segment, and KafkaJS does not advance after a response that has only empty batches.
 //! The batches that replace lost records must therefore share a segment with a later record.
+//!
+//! The batches stay where they are in these cases:
+//!
+//! | Case | Reason |
+//! |---|---|
+//! | The end of the log | No later record exists. |
+//! | A tiered topic | The upload of the renamed segment would hide the remote copy of the lost records. |
+//! | A store | Its manifest and its archive refer to the segments by name. |
+//! | The next segment would exceed 2 GiB or 2^31 offsets | The format cannot hold it. |
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

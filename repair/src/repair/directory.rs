@@ -1,4 +1,10 @@
 //! Plans a repair: selects the damaged partitions, and fixes the checkpoints and topic ids that they share.
+//!
+//! A repair changes only the files that have a finding, the files derived from a segment that it rewrites, and the segment after a loss.
+//!
+//! A topic id is copied from the topic's other partitions only if they agree in all directories and no other topic has that id. A KRaft
+//! node also needs two such partitions, or its `server.properties`. A tiered partition's invalid log start offset is set to the start
+//! of its first leader epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

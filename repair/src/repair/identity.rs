@@ -1,4 +1,6 @@
 //! Restores the parts of `meta.properties` that the metadata log and the node's other directories prove.
+//!
+//! A `directory.id` is proven if the directory has exactly the partitions that the metadata log assigns to one id.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

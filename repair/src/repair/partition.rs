@@ -1,4 +1,9 @@
 //! Plans the repair of one partition.
+//!
+//! A gap just before the last batch can mean that the batch's base offset is damaged. That offset is corrected, unless another file
+//! confirms the start or the end of the batch.
+//!
+//! After a clean shutdown, the former log end is the recovery point or the end in `kseg-state`, unless another file shows a later write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

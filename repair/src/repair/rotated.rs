@@ -1,4 +1,6 @@
 //! Looks for missing records in rotated segments before a plan accepts their loss.
+//!
+//! A plain file is searched for the missing offsets. A compressed one is judged by its name.
 
 use kseg_format::Offset;
 use kseg_log::Result;

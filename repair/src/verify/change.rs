@@ -7,6 +7,9 @@
 //! Neither do the indexes of the newest segment with durable records.
 //!
 //! A broker has no manifest. While it is running, the states between the steps of an append, a roll or a compaction have no findings.
+//!
+//! These are an empty snapshot of the active segment, a missing time index or abort entry for records above the checkpointed high
+//! watermark, and an unexplained gap before the `.cleaned` file that the cleaner is writing.
 
 use kseg_format::checkpoint::checkpoint_files::{
     CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS,

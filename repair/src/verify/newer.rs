@@ -1,4 +1,37 @@
 //! Replaces the errors that the file versions and names of a newer Kafka cause with warnings.
+//!
+//! # Unknown values under a checksum
+//!
+//! | Unknown value | Still used | Left out |
+//! |---|---|---|
+//! | Codec | The batch's header | Its records. Compaction stops. |
+//! | Attribute bit | The header and the records | Compaction stops, because it would drop the bit. |
+//! | Control record type | The batch's header | The outcome. Compaction stops. Recovery fails if the `.txnindex` lists the marker. |
+//! | Version of a transaction marker | All, read as version 0, as in Kafka | |
+//! | Tag, feature | The other fields and features | |
+//! | Record of `__consumer_offsets` or `__transaction_state` | The other records | That record |
+//! | `metadata.version` above 33 | All | The start-up rules of that release |
+//! | Metadata record type | The other records | Cleanup by the cluster's settings. Findings about assignments become warnings. |
+//! | Version of a topic, configuration or transaction record; a metadata batch or frame | The files | Topic settings and assignments |
+//! | Version of a partition or broker record | The other records | Findings about assignments become warnings. |
+//! | Topic key, value of `cleanup.policy` | The topic's other settings | Its retention and compaction |
+//!
+//! An unknown topic key turns off cleanup only if the metadata log has an unknown `metadata.version` or record, or if the key's name
+//! contains `retention`, `clean`, `compact` or `delet`.
+//!
+//! # Versions without a checksum
+//!
+//! `dump` and recovery accept only this evidence of a newer Kafka. Files with an unknown extension are always ignored.
+//!
+//! | Version of | Evidence | A writer then |
+//! |---|---|---|
+//! | Batch magic | A valid CRC-32C, and another record layout or the same magic in the next batch. At most 64 MiB. | Fails at the batch |
+//! | Producer snapshot | A valid checksum, and version 2 or another layout | Fails if it needs the snapshot |
+//! | Transaction index | Several entries with that version, or a longer one with offsets in order | Does not open the partition |
+//! | Offset or epoch checkpoint file | The right number of entries, in another layout | Does not open the partition or directory |
+//! | `partition.metadata` | An added field | Uses the topic id |
+//! | `meta.properties` | Version 2 with a `node.id` | Warns |
+//! | `quorum-state` | Valid JSON, with any version | Ignores it |
 
 use std::collections::BTreeMap;
 use std::path::Path;

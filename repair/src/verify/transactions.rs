@@ -1,4 +1,6 @@
 //! Checks of the transaction index against the transactional batches and markers.
+//!
+//! An entry whose last stable offset drops into an earlier segment is harmless, and is not reported.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
