@@ -201,7 +201,7 @@ impl Checkpoints {
     }
 }
 
-/// Returns the names of the partitions that the entries of `dir` can hold, as a partition's folder or as that of a lone log.
+/// Returns the names of the partitions that the entries of `dir` can hold, as a partition's folder or as that of a standalone log.
 fn partitions_in(names: &dyn Namespace, dir: &Path) -> Result<BTreeSet<String>> {
     let mut partitions = BTreeSet::new();
     for entry in names.list_names(&dir.join("."))? {

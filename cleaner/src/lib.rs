@@ -38,8 +38,6 @@ mod dirty;
 mod error;
 mod gapless;
 mod grouping;
-#[cfg(any(doc, doctest))]
-pub mod guides;
 mod inspect;
 mod key_check;
 mod later_markers;

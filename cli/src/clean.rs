@@ -166,7 +166,7 @@ pub(crate) fn run(args: &CleanArgs) -> Result<bool> {
     };
     if crate::data_dir::is_lone_log(&common.dir) {
         let error =
-            Error::invalid(&common.dir, "this is a lone log, and `kseg clean` needs a data directory");
+            Error::invalid(&common.dir, "this is a standalone log, and `kseg clean` needs a data directory");
         return Err(error.or_remedy("compact it in its own program, with `kseg_cleaner::Cleaner::compact`"));
     }
     let sources = common.sources.checked(&common.settings, &common.dir)?;

@@ -27,7 +27,7 @@ use crate::{read, ui};
 /// Prints the losses in `target`, or only in its `topics` if there are any. Returns whether there are none.
 pub(crate) fn report(target: &Target, topics: &[String]) -> Result<bool> {
     for log in target.lone_logs().iter().filter(|_| topics.is_empty()) {
-        errln!("kseg: {}: skipped this lone log; pass its folder to include it", ui::path(&log.path));
+        errln!("kseg: {}: skipped this standalone log; pass its folder to include it", ui::path(&log.path));
     }
 
     let losses = find(target, |partition| topics.is_empty() || topics.contains(&partition.topic))?;

@@ -8,7 +8,7 @@ use kseg_io_backends::internal::FileLimit;
 pub const CHECKPOINT: FileLimit = FileLimit::new(64 << 20, 32);
 /// `kseg-topics.json`, `kseg-topics.changes` or `kseg-config.json`. It is ample for 100,000 topics.
 pub const TOPICS: FileLimit = FileLimit::new(64 << 20, 32);
-/// The settings of a lone log.
+/// The settings of a standalone log.
 pub(crate) const SETTINGS: FileLimit = FileLimit::new(1 << 20, 32);
 /// The manifest. It has room for ten million segments.
 pub const MANIFEST: FileLimit = FileLimit::new(512 << 20, 16);

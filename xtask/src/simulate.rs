@@ -19,7 +19,7 @@ pub(crate) struct Args {
     /// Fail if no seed reaches one of the rare paths
     #[arg(long)]
     require_paths: bool,
-    /// Run the progress phase of a store, a data directory and a lone log instead
+    /// Run the progress phase of a store, a data directory and a standalone log instead
     #[arg(long, conflicts_with = "require_paths")]
     liveness: bool,
 }

@@ -32,7 +32,7 @@ const SINGLE_TURN_MIN: Duration = Duration::from_secs(1);
 /// The share of the remaining time in which stalls can be repeated.
 const REPEAT_SHARE: f64 = 0.7;
 /// The share of the remaining time that `mixed` leaves to `broker`.
-const BROKER_SHARE: f64 = 0.2;
+const BROKER_SHARE: f64 = 0.5;
 
 /// A selected scenario.
 pub(crate) struct Entry {
@@ -178,7 +178,7 @@ impl Race<'_> {
             let mut challengers = Vec::new();
             for (index, trial) in trials.iter_mut().enumerate() {
                 let deadline = if index + 1 < count { end.share(1.0 - BROKER_SHARE) } else { end };
-                self.settle(trial, Budget { usual: deadline, extended: end }, &challengers)?;
+                self.settle(trial, Budget { usual: deadline, extended: deadline }, &challengers)?;
 
                 let run = to_run(self.header, std::slice::from_ref(*trial))?;
                 let winners = recommendation::challengers(&Ranking::all(&run));

@@ -181,7 +181,7 @@ fn run_on_lone_log(args: &AppendArgs) -> Result<bool> {
     // The log would store them, and apply them in its own program too.
     if !args.settings.is_empty() {
         return Err(Error::Usage(
-            "--set: a lone log keeps its own settings; change them in its program".to_owned(),
+            "--set: a standalone log keeps its own settings; change them in its program".to_owned(),
         ));
     }
 

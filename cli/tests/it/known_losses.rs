@@ -49,7 +49,7 @@ const LISTINGS: [&str; 5] = ["ls d", "du d", "topics list d", "topics describe d
 
 fn cases() -> Vec<(Owner, Fault)> {
     let all = OWNERS.into_iter().flat_map(|owner| FAULTS.map(|fault| (owner, fault)));
-    // The folder of a lone log has all the evidence.
+    // The folder of a standalone log has all the evidence.
     all.filter(|&case| case != (Owner::LoneLog, Fault::Folder)).collect()
 }
 

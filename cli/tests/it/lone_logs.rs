@@ -111,7 +111,7 @@ fn commands_that_write_leave_the_parent_and_its_other_logs_alone() {
             &fixture.run(&format!("append {folder} --set retention.ms=1"), "", 2).err,
             "its own settings",
         );
-        assert_has(&fixture.run(&format!("clean run {folder} --write"), "", 1).err, "lone log");
+        assert_has(&fixture.run(&format!("clean run {folder} --write"), "", 1).err, "standalone log");
         fixture.ok(&format!("trim {folder} --before-offset 10 --write"));
         fixture.ok(&format!("repair {folder} --write"));
         assert_eq!(fixture.ok(&format!("cat {folder}")).out, "v\n".repeat(20) + "hi\n");
@@ -140,7 +140,7 @@ fn a_lost_segment_fails_the_commands_on_the_log_and_on_its_parent() {
         let fixture = create("d/clicks");
         fixture.ok("verify d");
         assert!(!fixture.ok("doctor d").out.contains("stray-folder"));
-        assert_has(&fixture.ok("stats d").err, "skipped this lone log");
+        assert_has(&fixture.ok("stats d").err, "skipped this standalone log");
         remove_files(&fixture, "d/clicks", &format!("{base:020}."));
 
         for command in ["cat", "stats", "ls", "verify", "doctor", "repair"] {

@@ -1,4 +1,4 @@
-//! Deleted files that wait for their delay. A lone log has one queue, and the logs of a data directory share one.
+//! Deleted files that wait for their delay. A standalone log has one queue, and the logs of a data directory share one.
 //!
 //! | Event | Effect |
 //! |---|---|

@@ -123,7 +123,7 @@ fn flush_ms_applies_to_an_idle_lone_log() {
     assert_eq!((log.recovery_point().get(), bench.scheduler.waiting()), (3, 1));
 }
 
-/// Calls `check` with a lone log, and with a log in each kind of data directory.
+/// Calls `check` with a standalone log, and with a log in each kind of data directory.
 fn in_each_owner(options: impl Fn() -> OpenOptions, check: impl Fn(&Log)) {
     check(&Log::open_unreplicated("/t-0", options()).unwrap());
 
@@ -171,7 +171,7 @@ fn only_a_log_with_unflushed_records_has_a_flush_timer() {
             bench.scheduler.advance(10);
             assert_eq!(log.durable_offset().get(), 2);
 
-            // A lone log syncs its checkpoint a second after the flush.
+            // A standalone log syncs its checkpoint a second after the flush.
             bench.scheduler.advance(1000);
             assert_eq!(bench.scheduler.waiting(), others);
         },

@@ -117,7 +117,7 @@ fn the_log_start_offset_survives_power_loss_and_adoption() {
     assert_eq!(spans(&open(&bench), 2), [(2, 2)]);
     assert!(
         !LogDir::open_replica(parent, options(&bench)).unwrap().was_clean(),
-        "a lone log has written since"
+        "a standalone log has written since"
     );
 }
 

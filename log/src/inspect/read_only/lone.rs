@@ -7,7 +7,7 @@ use kseg_io_backends::Backend;
 
 use crate::own_files::{MANIFEST, ROLLING_CHECKPOINT, STATE, TOPICS};
 
-/// Returns whether `dir` has the checkpoint of a lone [`Log`](crate::Log) or of a [`RollingLog`](kseg_segment::RollingLog).
+/// Returns whether `dir` has the checkpoint of a standalone [`Log`](crate::Log) or of a [`RollingLog`](kseg_segment::RollingLog).
 pub fn has_own_checkpoint(backend: &dyn Backend, dir: &Path) -> bool {
     [STATE, ROLLING_CHECKPOINT]
         .iter()

@@ -1,4 +1,4 @@
-//! The timer for `flush.ms`, of a lone log, a data directory and a store.
+//! The timer for `flush.ms`, of a standalone log, a data directory and a store.
 //!
 //! An append starts it, and it ends once the log is durable, so an idle log has none. It uses only the scheduler's delay, which
 //! a step of the wall clock does not change. The flush runs as a blocking task, so that it delays no other log.

@@ -52,10 +52,10 @@ impl Plan {
         topic.flush_interval.map_or(Duration::ZERO, |interval| interval + self.slack())
     }
 
-    /// Returns the time between two checks for work. A lone log's program also compacts between them.
+    /// Returns the time between two checks for work. A standalone log's program also compacts between them.
     fn check_time(&self, topic: &Topic) -> Duration {
         match self.api {
-            // Only a flush commits the records of a lone log.
+            // Only a flush commits the records of a standalone log.
             Api::Log => self.interval + self.slack() + self.flush_time(topic),
             Api::Store | Api::Dir => self.interval + self.slack(),
         }
@@ -121,7 +121,7 @@ impl Plan {
 impl Plan {
     /// Returns the size of the sealed segments above which a compaction is due.
     pub(super) fn compacted_bytes(&self, topic: &Topic) -> u64 {
-        // The program of a lone log compacts at any ratio.
+        // The program of a standalone log compacts at any ratio.
         let ratio = if self.api == Api::Log { 0.0 } else { topic.dirty_ratio };
         (topic.live_bytes() as f64 / (1.0 - ratio)) as u64
     }

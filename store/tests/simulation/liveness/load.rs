@@ -42,7 +42,7 @@ struct Client {
     end: Duration,
 }
 
-/// Starts a writer for each topic, and the periodic calls of a lone log until `end`.
+/// Starts a writer for each topic, and the periodic calls of a standalone log until `end`.
 pub(super) fn start(run: &Arc<Run>, subject: &Arc<Subject>, end: Duration) -> Vec<JoinHandle<Option<()>>> {
     let mut threads = Vec::new();
 
@@ -92,7 +92,7 @@ impl Client {
         Some(())
     }
 
-    /// Applies retention to a lone log, and compacts it.
+    /// Applies retention to a standalone log, and compacts it.
     fn maintain(&self) -> Option<()> {
         let (run, topic) = (&self.run, self.topic());
         let mut checkpoint = None;

@@ -154,7 +154,7 @@ impl Plan {
         }
     }
 
-    /// Returns the time between two compactions of a lone log. A round copies the live data, so the program writes as much first.
+    /// Returns the time between two compactions of a standalone log. A round copies the live data, so the program writes as much first.
     pub(super) fn compaction_period(&self, topic: &Topic) -> Duration {
         self.interval.max(Duration::from_secs(topic.live_bytes() / topic.rate()))
     }

@@ -218,7 +218,7 @@ impl Subject {
                 drop(store.topic_with(name, TopicConfig::new().partitions(partitions.into()))?)
             }
             Owner::Dir { dir, .. } => drop(dir.create_topic(name, partitions.into(), [])?),
-            Owner::Program => unreachable!("a lone log has no topics"),
+            Owner::Program => unreachable!("a standalone log has no topics"),
         }
         Ok(())
     }
@@ -252,7 +252,7 @@ impl Subject {
         match &self.owner {
             Owner::Store(store) => Ok(store.delete_topic(topic.name)?),
             Owner::Dir { dir, .. } => Ok(dir.delete_topic(topic.name)?),
-            Owner::Program => unreachable!("a lone log has no topics"),
+            Owner::Program => unreachable!("a standalone log has no topics"),
         }
     }
 
@@ -267,7 +267,7 @@ impl Subject {
         Ok(records.try_fold(0, |count, record| record.map(|_| count + 1))?)
     }
 
-    /// Makes the periodic call of a lone log's program. The other subjects need none.
+    /// Makes the periodic call of a standalone log's program. The other subjects need none.
     pub(super) fn apply_retention(&self, topic: &Topic) -> Result<()> {
         if matches!(self.owner, Owner::Program) {
             self.logs[topic.name].delete_old_segments()?;
@@ -275,7 +275,7 @@ impl Subject {
         Ok(())
     }
 
-    /// Compacts a lone log, and returns the end of its compacted part.
+    /// Compacts a standalone log, and returns the end of its compacted part.
     pub(super) fn compact(&self, topic: &Topic, checkpoint: Option<Offset>) -> Result<Option<Offset>> {
         let log = &self.logs[topic.name];
         if checkpoint == Some(log.log_end_offset()) {

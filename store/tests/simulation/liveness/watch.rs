@@ -174,7 +174,7 @@ impl<'a> Watch<'a> {
     }
 
     fn check_checkpoint(&self, topic: &Topic, ledger: &Ledger) -> Checked {
-        // A lone log has no periodic checkpoint.
+        // A standalone log has no periodic checkpoint.
         if self.run.plan.api == Api::Log {
             return Ok(());
         }
