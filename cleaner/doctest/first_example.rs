@@ -11,7 +11,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     log.append_record(Some(b"coffee"), Some(b"3.20"))?;
     log.append_record(Some(b"coffee"), Some(b"3.50"))?;
     log.sync()?; // commits them: only committed records are compacted
-    log.roll(None)?; // and only sealed segments
+    log.roll(None)?; // and only inactive segments
 
     let round = Cleaner::new(CleanerOptions::default())?.compact(&log, None, &Unhindered)?;
     println!("{} records became {}", round.stats.records_read, round.stats.records_written);

@@ -3,8 +3,6 @@
 
 #[doc = "[archive]: #file 'docs/archive.md in the repository'"]
 #[doc = "[forward/README]: crate"]
-#[doc = "[forward/examples/offline_producer.rs]: #file 'forward/examples/offline_producer.rs in the repository'"]
-#[doc = "[forwarding-internals]: #file 'docs/forwarding-internals.md in the repository'"]
 #[doc = "[repair]: #file 'docs/repair.md in the repository'"]
 #[doc = "[topic-configuration]: #file 'docs/topic-configuration.md in the repository'"]
 #[doc = include_str!("../guides/forwarding.md")]
