@@ -259,8 +259,8 @@ impl Caller {
         let interval = Durability::Interval(Duration::from_millis(self.rng.pick(&[2, 500])));
         let durability = self.rng.pick(&[Durability::Sync, Durability::Sync, Durability::Buffered, interval]);
         let cap = plan.has_cap.then(|| (self.run.config.record_size_max as u64 + 2000) * self.rng.u64(2..12));
-        // A store refuses a cap that leaves no room above the size limit.
-        let cap = cap.map(|cap| cap + plan.retention_bytes.unwrap_or(0));
+        // A store refuses a cap that leaves less than an eighth above the size limit.
+        let cap = cap.map(|cap| cap + (plan.retention_bytes.unwrap_or(0) * 8).div_ceil(7));
         let codec = self.rng.pick(&[Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd]);
         let codec = if codec.is_enabled() && self.rng.one_in(3) { codec } else { Codec::None };
 

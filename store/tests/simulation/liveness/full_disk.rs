@@ -22,6 +22,8 @@ const REFILL: u64 = 128 * KIB;
 const RETRY_TIME: Duration = Duration::from_millis(500);
 /// The free space without which XFS creates no file.
 const XFS_CREATION_SPACE: u64 = 190 * KIB;
+/// The number of files of a journal.
+const JOURNAL_FILES: u64 = 2;
 /// The topic that the program creates and does not use.
 const UNUSED: &str = "unused";
 
@@ -277,8 +279,22 @@ impl<'a> Stage<'a> {
             // Deleting one segment adds files, and a store takes no appends while its reserve lacks them.
             self.run.device.disk.set_inode_limit(None);
         }
+        if self.lacks_inodes_for_journal() {
+            step("an append without the journal", subject.append(queue, 0, &self.value))?;
+
+            let disk = &self.run.device.disk;
+            disk.set_inode_limit(Some(disk.used_inodes() + JOURNAL_FILES));
+        }
         step("the next append", self.refill(subject))?;
         close(subject)
+    }
+
+    /// A close removes the journal, and the deletion of a log's only segment frees no inode for a new one.
+    fn lacks_inodes_for_journal(&self) -> bool {
+        self.is_atomic
+            && self.creation == Creation::NeedsInode
+            && self.ending == Ending::Closes
+            && self.deletion == Deletion::All
     }
 
     fn refill(&self, subject: &Subject) -> Result<(), Failure> {

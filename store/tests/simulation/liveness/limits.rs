@@ -23,6 +23,8 @@ use super::plan::{Api, KIB, LOAD_TIME, LONG_TIME, LongWork, MIB, OLD, Plan, Topi
 const PARTITION_BYTES: u64 = 512 * KIB;
 /// The space of a store's reserve, positions and shared files.
 const SHARED_BYTES: u64 = 2 * MIB;
+/// The space that writers leave for the files of a compaction and for tombstones, in addition to the copy of a segment.
+const COMPACTION_BYTES: u64 = 384 * KIB;
 /// The time after which a store's journalled records are synced in their segments.
 const JOURNAL_TIME: Duration = Duration::from_secs(60);
 /// A store writes its checkpoints in one of this many checks.
@@ -181,6 +183,16 @@ impl Plan {
         }
     }
 
+    /// Returns the space that writers leave for the compaction of `topic`, beyond the copy that the bound of its folder includes.
+    fn reserved_bytes(&self, topic: &Topic) -> u64 {
+        if topic.keys.is_none() {
+            return 0;
+        }
+
+        let segment = self.segment_bytes(topic);
+        (segment + segment / 16 + COMPACTION_BYTES).saturating_sub(topic.live_bytes())
+    }
+
     /// Returns the size of the disk, which is the most space that all files may take.
     pub(super) fn disk_bytes(&self) -> u64 {
         // A lack of space ends the delay of deleted files.
@@ -190,7 +202,8 @@ impl Plan {
 
         let partitions: u64 = self.topics.iter().map(|topic| self.partition_bytes(topic)).sum();
         if self.api != Api::Store {
-            return partitions + 64 * KIB;
+            let reserved = self.topics.iter().map(|topic| self.reserved_bytes(topic)).max().unwrap_or(0);
+            return partitions + reserved + 64 * KIB;
         }
 
         // The journal takes at most an eighth of the disk.

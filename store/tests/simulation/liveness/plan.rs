@@ -4,7 +4,8 @@
 //!
 //! - Disk: The appender of each backend, and the time of a sync. Reads and writes share one queue, which is at least ten times as fast as
 //!   the writers.
-//! - Size of the disk: The bound on disk use, or the bound without `file.delete.delay.ms`, because a lack of space ends that delay.
+//! - Size of the disk: The bound on disk use, or the bound without `file.delete.delay.ms`, because a lack of space ends that delay. The disk
+//!   also has the space that writers leave for compaction.
 //! - Topics: Retention by size or age, compaction with and without retention, and a queue that deletes its records.
 //! - Configuration: Rates, the sizes of records, segments and the journal, the dirty ratio, `flush.ms`, the delay of deleted files and the
 //!   intervals of checks.
@@ -13,7 +14,7 @@
 //! - Full disk: The process continues, closes or is killed. Another process may take the last blocks. The program deletes records or a
 //!   topic.
 //! - New files on the full disk: They are free, need 190 KiB of free blocks as on XFS, or find no inode. A store gets the inodes back
-//!   before its next append.
+//!   before its next append, and a `LogDir` those for a new journal.
 //! - Other topics on the full disk: One is unused, was being created at the kill, or is deleted and waits for its delay. A `LogDir` is a
 //!   replica or has none, and may commit atomically.
 //! - Burst: A writer offers twice the size of the disk at once, to a compacted topic or to one whose retention is close to its cap. A round
