@@ -22,8 +22,6 @@ const REFILL: u64 = 128 * KIB;
 const RETRY_TIME: Duration = Duration::from_millis(500);
 /// The free space without which XFS creates no file.
 const XFS_CREATION_SPACE: u64 = 190 * KIB;
-/// The number of files of a journal.
-const JOURNAL_FILES: u64 = 2;
 /// The topic that the program creates and does not use.
 const UNUSED: &str = "unused";
 
@@ -281,19 +279,37 @@ impl<'a> Stage<'a> {
         }
         if self.lacks_inodes_for_journal() {
             step("an append without the journal", subject.append(queue, 0, &self.value))?;
-
-            let disk = &self.run.device.disk;
-            disk.set_inode_limit(Some(disk.used_inodes() + JOURNAL_FILES));
+            self.run.device.disk.set_inode_limit(None);
         }
-        step("the next append", self.refill(subject))?;
+
+        let refilled = match self.refill(subject) {
+            Err(error) if is_disk_full(&error) && self.has_only_reserved_space() => {
+                self.leave_free(self.run.plan.compaction_space() + ROOM);
+                self.refill(subject)
+            }
+            result => result,
+        };
+        step("the next append", refilled)?;
         close(subject)
     }
 
-    /// A close removes the journal, and the deletion of a log's only segment frees no inode for a new one.
+    /// Returns whether a record would fit, but only into the space for a compaction that the other process has blocked.
+    ///
+    /// A `LogDir` still has the compacted topics of the earlier stages. Its writers must leave their space, also if rounds fail.
+    fn has_only_reserved_space(&self) -> bool {
+        let is_blocked =
+            self.run.plan.api == Api::Dir && self.is_contended && self.creation != Creation::Allowed;
+        let free = self.run.device.disk.names().available_space(Path::new(ROOT)).unwrap_or(u64::MAX);
+
+        let record = self.value.len() as u64;
+        is_blocked && (record..record + self.run.plan.compaction_space()).contains(&free)
+    }
+
+    /// A close or a recovery removes the journal, and the deletion of a log's only segment frees no inode for a new one.
     fn lacks_inodes_for_journal(&self) -> bool {
         self.is_atomic
             && self.creation == Creation::NeedsInode
-            && self.ending == Ending::Closes
+            && self.ending != Ending::Continues
             && self.deletion == Deletion::All
     }
 

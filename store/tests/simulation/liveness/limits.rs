@@ -13,7 +13,8 @@
 //! - `Checkpoint`: The checkpoint file of recovery points covers a durable record within that file's interval. In a store, the limit is a
 //!   minute plus six checks.
 //! - `FullDisk`: The log opens, reads and deletes. It takes appends within one check, whatever the delay of deleted files. It refuses none
-//!   while a deleted folder waits. After a burst, cleanup makes room without a deletion.
+//!   while a deleted folder waits. After a burst, cleanup makes room without a deletion. If another process blocks compaction, appends may
+//!   wait until the disk has the space that writers leave for it.
 
 use std::time::Duration;
 
@@ -183,14 +184,19 @@ impl Plan {
         }
     }
 
-    /// Returns the space that writers leave for the compaction of `topic`, beyond the copy that the bound of its folder includes.
+    /// Returns the space that writers leave for the compaction of `topic`.
     fn reserved_bytes(&self, topic: &Topic) -> u64 {
         if topic.keys.is_none() {
             return 0;
         }
 
         let segment = self.segment_bytes(topic);
-        (segment + segment / 16 + COMPACTION_BYTES).saturating_sub(topic.live_bytes())
+        segment + segment / 16 + COMPACTION_BYTES
+    }
+
+    /// Returns the most space that the writers of a data directory leave for compaction.
+    pub(super) fn compaction_space(&self) -> u64 {
+        self.topics.iter().map(|topic| self.reserved_bytes(topic)).max().unwrap_or(0)
     }
 
     /// Returns the size of the disk, which is the most space that all files may take.
@@ -202,7 +208,9 @@ impl Plan {
 
         let partitions: u64 = self.topics.iter().map(|topic| self.partition_bytes(topic)).sum();
         if self.api != Api::Store {
-            let reserved = self.topics.iter().map(|topic| self.reserved_bytes(topic)).max().unwrap_or(0);
+            // The bound of a compacted partition already includes one copy of its live records.
+            let beyond_copy = |topic: &Topic| self.reserved_bytes(topic).saturating_sub(topic.live_bytes());
+            let reserved = self.topics.iter().map(beyond_copy).max().unwrap_or(0);
             return partitions + reserved + 64 * KIB;
         }
 
