@@ -111,8 +111,8 @@ impl TopicConfig {
     /// Deleted records do not count, also after a crash or a restore. A [size limit](Self::retention_bytes) must leave room below
     /// the cap: `max.message.bytes` or an eighth of the cap, whichever is less.
     ///
-    /// With [`retention_bytes`](Self::retention_bytes), a batch that takes over half of the room between the two is deleted,
-    /// even if less than that limit remains. It would otherwise block the next one for good.
+    /// If an append has failed at the cap, retention deletes the oldest batch that blocks it, even if less than the size limit
+    /// remains.
     pub fn max_bytes(mut self, bytes: u64) -> Self {
         let value = i64::try_from(bytes).ok().map(|bytes| bytes.to_string());
         self.changes.insert(LogConfig::STORE_MAX_BYTES.to_owned(), value);

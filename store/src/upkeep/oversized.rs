@@ -55,7 +55,8 @@ pub(crate) fn shrink(log: &StoreLog, apply_limit: bool) -> Result<()> {
 /// Deletes the oldest batches if the records beyond the size limit take too much of the room below the `cap`.
 ///
 /// Whole segments can keep a quarter more than the limit. Deleted records do not count towards the cap, so nothing is copied.
-pub(crate) fn trim_below_cap(log: &StoreLog, cap: u64) -> Result<()> {
+/// At least the limit remains, unless its oldest batch blocks an append of `refused_bytes`.
+pub(crate) fn trim_below_cap(log: &StoreLog, cap: u64, refused_bytes: u64) -> Result<()> {
     let config = log.config();
     let Some(limit) =
         config.retention_size_max().filter(|&limit| config.cleanup_policy.delete && limit < cap)
@@ -85,10 +86,10 @@ pub(crate) fn trim_below_cap(log: &StoreLog, cap: u64) -> Result<()> {
     let bytes = region.to_bytes().map_err(Error::storage)?;
     let (Some(Ok(batch)), Some(place)) = (Batches::new(&bytes).next(), fetch.place) else { return Ok(()) };
 
-    // The batch with the last excess byte stays if the limit needs it, unless it takes most of the room.
+    // The batch with the last excess byte stays if the limit needs it, unless it would block an append for good.
     let kept_with_last = kept_max + excess.saturating_sub(place.position);
     let is_needed = kept_with_last.saturating_sub(batch.size() as u64) < limit;
-    let leaves_room = kept_with_last <= limit + (cap - limit) / 2;
+    let leaves_room = kept_with_last + refused_bytes <= cap;
     let start = if is_needed && leaves_room { last } else { batch.next_offset() };
 
     if start > log.log_start_offset() {

@@ -142,6 +142,8 @@ struct State {
     unchecked_bytes: usize,
     /// The size of the readable and queued records above which appends fail.
     cap: Option<u64>,
+    /// The size of the largest append that the cap has refused since the last check of retention.
+    refused_bytes: u64,
     room_waiters: RoomWaiters,
     /// Whether the pool has a job for this queue.
     has_job: bool,
@@ -280,6 +282,7 @@ impl Queue {
                 ledger: Ledger::new(queue.clone(), &log),
                 unchecked_bytes: 0,
                 cap: None,
+                refused_bytes: 0,
                 room_waiters: RoomWaiters::default(),
                 has_job: false,
                 is_listed: false,
@@ -349,6 +352,11 @@ impl Queue {
 
     pub(crate) fn cap(&self) -> Option<u64> {
         self.state.lock().cap
+    }
+
+    /// Returns the size of the largest append that the cap has refused since the last call.
+    pub(crate) fn take_refused_bytes(&self) -> u64 {
+        std::mem::take(&mut self.state.lock().refused_bytes)
     }
 
     pub(crate) fn set_cap(&self, cap: Option<u64>) {

@@ -222,3 +222,20 @@ fn a_cap_with_room_does_not_make_retention_keep_less_than_its_limit() {
         assert_eq!(offsets(&partition), [partition.end_offset() - 1]);
     }
 }
+
+#[test]
+fn a_large_batch_stays_until_it_blocks_an_append_at_the_cap() {
+    let store = open(memory());
+    let partition = first(&store, "queue", TopicConfig::new().retention_bytes(4000).max_bytes(100_000));
+    let append = || partition.append(Record::new(&[7; 75_000])).and_then(|ack| ack.wait());
+
+    append().unwrap();
+    partition.flush_to_segments().unwrap();
+    store.run_maintenance().unwrap();
+    assert_eq!(offsets(&partition), [0]);
+
+    assert!(matches!(append(), Err(Error::PartitionFull { .. })));
+    store.run_maintenance().unwrap();
+    append().unwrap();
+    assert_eq!(offsets(&partition), [1]);
+}

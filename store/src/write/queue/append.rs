@@ -200,7 +200,7 @@ impl Queue {
             && (state.next.atomic.is_none() || self.admit_atomic(state, bytes)))
     }
 
-    pub(super) fn check_cap(&self, state: &State, bytes: usize) -> Result<()> {
+    pub(super) fn check_cap(&self, state: &mut State, bytes: usize) -> Result<()> {
         let Some(limit) = state.cap.filter(|_| bytes > 0) else { return Ok(()) };
         let size = bytes + BATCH_OVERHEAD;
         if size as u64 > limit {
@@ -217,6 +217,7 @@ impl Queue {
         }
 
         if stored.saturating_add((state.next.bytes + size) as u64) > limit {
+            state.refused_bytes = state.refused_bytes.max(size as u64);
             return Err(Error::PartitionFull { path: self.log.dir().into(), limit });
         }
         Ok(())

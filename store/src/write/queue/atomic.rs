@@ -208,7 +208,7 @@ impl Committer {
                 return Ok(Ok(conflict));
             }
         }
-        for (part, state) in parts.iter().zip(&states) {
+        for (part, state) in parts.iter().zip(&mut states) {
             part.queue.check_cap(state, part.stored_size())?;
         }
         // Positions and deletions can free space, so only records wait.

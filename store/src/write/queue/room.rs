@@ -104,7 +104,7 @@ impl<'q> Place<'q> {
             let mut state = queue.state.lock();
             let may_continue = !is_asleep
                 && state.room_waiters.first() == Some(id)
-                && (state.closed || queue.check_cap(&state, bytes).is_ok());
+                && (state.closed || queue.check_cap(&mut state, bytes).is_ok());
 
             let waker = state.room_waiters.wakers.get_mut(&id).expect("a place has an entry");
             if may_continue || (is_asleep && waker.is_none()) {

@@ -207,7 +207,7 @@ fn the_cap_counts_a_running_commit_once() {
     let queue = &fixture.queues[0];
     let fits = |cap: usize, bytes| {
         queue.set_cap(Some(cap as u64));
-        queue.check_cap(&queue.state.lock(), bytes)
+        queue.check_cap(&mut queue.state.lock(), bytes)
     };
     assert!(matches!(fits(size - 1, record(100).size()), Err(Error::RecordTooLarge { .. })));
     assert!(fits(size, record(100).size()).is_ok() && fits(1, 0).is_ok());
