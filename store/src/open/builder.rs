@@ -305,10 +305,15 @@ impl StoreBuilder {
             Ok(()) => self.open_for(path, Purpose::Serve)?,
             // A repair must write all journalled records. An open can leave them in the journal.
             Err(shortage) if self.self_repair && shortage.is_disk_full() => {
-                self.open_for(path, Purpose::Serve).map_err(|error| {
+                let mut found = Findings::default();
+                self.open_once(path, Purpose::Serve, &mut found).map_err(|error| {
                     tracing::warn!(dir = %path.display(), %error, "cannot open the partly repaired store");
                     // With free space, the repair would remove the damage.
-                    if error.kind() == ErrorKind::Corrupt { shortage } else { error }
+                    if error.kind() == ErrorKind::Corrupt || found.lacks_topics_file {
+                        shortage
+                    } else {
+                        error
+                    }
                 })?
             }
             Err(error) => return Err(error),
