@@ -227,15 +227,24 @@ fn check_committed_read(node: &Node, history: &History, present: &Present, commi
     };
     require!(stable >= stable_min, Stable, "{name} is stable up to {stable} instead of {stable_min}");
 
+    let check = |read: &consumer::Read| {
+        let mut committed = committed.clone();
+        // The background flush after a roll commits the records of a single node, also during the read.
+        if !node.setup.is_replicated {
+            committed.extend(history, log.high_watermark());
+        }
+        consumer::check(node, read, &committed);
+    };
+
     let (records, _) = node.expect("read all records", consumer::records(log, start)).unwrap();
-    consumer::check(node, &(records, start..stable), committed);
+    check(&(records, start..stable));
 
     let mut next = start;
     loop {
         let read = node.expect(format!("fetch {next}"), consumer::fetch(log, next)).unwrap();
-        consumer::check(node, &read, committed);
+        check(&read);
         if read.1.is_empty() {
-            return consumer::check(node, &(Vec::new(), next..stable.max(next)), committed);
+            return check(&(Vec::new(), next..stable.max(next)));
         }
         next = read.1.end;
     }

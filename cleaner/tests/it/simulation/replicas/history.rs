@@ -50,6 +50,7 @@ pub(super) struct History {
 }
 
 /// The entries below the highest high watermark. No election removes them.
+#[derive(Clone)]
 pub(super) struct Committed {
     history: History,
     compacts: bool,

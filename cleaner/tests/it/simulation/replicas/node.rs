@@ -1,7 +1,7 @@
 //! A machine with its disk and faults, and the process that runs on it.
 
 use std::fmt::{self, Debug, Display};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 use std::time::Duration;
@@ -41,6 +41,8 @@ pub(super) struct Machine {
     /// The log end when the last process stopped. Recovery can put it within a batch that the history lacks.
     last_end: Offset,
     has_lost_index: bool,
+    /// The producer snapshots that were lost since the last process, with their contents.
+    lost_snapshots: Vec<(PathBuf, Vec<u8>)>,
     causes: SharedCauses,
 }
 
@@ -131,6 +133,7 @@ impl Machine {
             promised: Promised::default(),
             last_end: Offset::ZERO,
             has_lost_index: false,
+            lost_snapshots: Vec::new(),
             causes: Arc::default(),
         }
     }
@@ -140,7 +143,16 @@ impl Machine {
         let process = Process::with_calls(i64::MAX);
         let scheduler = Arc::new(Busy::default());
         let backend = self.backend(&process);
-        let opened = self.open(backend.clone(), &scheduler);
+        let opened = match self.open(backend.clone(), &scheduler) {
+            // A single node has no other record of the producers in deleted segments.
+            Err(kseg_log::Error::Lost { .. })
+                if !self.setup.is_replicated && !self.lost_snapshots.is_empty() =>
+            {
+                self.restore_snapshots();
+                self.open(backend.clone(), &scheduler)
+            }
+            opened => opened,
+        };
         require!(
             opened.is_ok(),
             NoErrorWithoutFault,
@@ -256,6 +268,14 @@ impl Machine {
         opened.inspect(|(_, log)| log.abandon()).ok();
     }
 
+    /// Follows the advice of an open that has refused the loss of a snapshot.
+    fn restore_snapshots(&mut self) {
+        for (path, bytes) in self.lost_snapshots.drain(..) {
+            note!("{} gets {} back", self.name, path.display());
+            self.disk.names().write(&path, &bytes, true).unwrap();
+        }
+    }
+
     /// Removes or shortens one side file, or removes all of its kind.
     fn lose_side_files(&mut self) {
         let kind = [".txnindex", ".txnindex", ".snapshot", "leader-epoch-checkpoint"][below(4) as usize];
@@ -273,6 +293,9 @@ impl Machine {
             match len {
                 Some(len) => names.write(&path, &bytes[..len], true).unwrap(),
                 None => assert!(names.remove(&path).unwrap()),
+            }
+            if kind == ".snapshot" {
+                self.lost_snapshots.push((path, bytes.to_vec()));
             }
         }
 
@@ -406,6 +429,7 @@ impl Node {
             promised,
             last_end: end,
             has_lost_index: self.has_lost_index,
+            lost_snapshots: Vec::new(),
             causes: self.causes.clone(),
         }
     }
