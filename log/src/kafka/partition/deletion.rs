@@ -13,8 +13,8 @@ use kseg_format::{BATCH_OVERHEAD, Batch, Offset};
 use kseg_segment::{BatchPlace, Segment};
 
 use crate::embedded::hooks;
-use crate::error::Result;
 use crate::error::class::ErrorClass;
+use crate::error::{Error, Result};
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log};
@@ -61,10 +61,7 @@ impl Log {
     /// log is reopened.
     pub fn delete_records_before_durable(&self, offset: Offset) -> Result<Offset> {
         self.inner.check_deletion(offset)?;
-        match self.inner.store_deletion(offset) {
-            Err(full) if full.is_disk_full() => self.inner.store_deletion_without_space(offset, full)?,
-            stored => stored?,
-        }
+        self.inner.delete_checked(offset)?;
         Ok(self.log_start_offset())
     }
 
@@ -89,6 +86,20 @@ impl Inner {
             return Err(self.out_of_range(offset, marks.readable_start(), end));
         }
         Ok(())
+    }
+
+    /// Stores a deletion that has passed [`check_deletion`](Self::check_deletion), unless a truncation has overtaken it.
+    fn delete_checked(self: &Arc<Self>, offset: Offset) -> Result<()> {
+        match self.store_deletion(offset) {
+            Err(full) if full.is_disk_full() => self.store_deletion_without_space(offset, full),
+            Err(overtaken @ Error::OffsetOutOfRange { .. }) => {
+                // The deletion must not apply to the records that reuse its offsets.
+                self.marks.write().deleted_before = Offset::ZERO;
+                self.track_health(self.lower_start_file())?;
+                Err(overtaken)
+            }
+            stored => stored,
+        }
     }
 
     /// Hides the records below `offset`, whose deletion is durable. Call [`locate_start`](Self::locate_start) afterwards.
@@ -209,4 +220,37 @@ pub(crate) fn deleted_part(batch: &Batch<'_>, start: Offset) -> Option<u64> {
         }
     }
     (batch.size().saturating_sub(BATCH_OVERHEAD) as u64 * deleted as u64).checked_div(total as u64)
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+    use crate::{Isolation, OpenOptions};
+
+    fn readable(log: &Log) -> Vec<i64> {
+        let records = log.records(Offset::new(2), Isolation::LogEnd).unwrap();
+        records.map(|record| record.unwrap().offset.get()).collect()
+    }
+
+    #[test]
+    fn a_deletion_that_a_truncation_overtakes_hides_no_later_record() {
+        let backend = kseg_io_backends::open("memory").unwrap();
+        let open = || Log::open_replica("/data/orders-0", OpenOptions::new(backend.clone())).unwrap();
+        let log = open();
+        log.truncate_fully_and_start_at(Offset::new(4), None).unwrap();
+
+        log.inner.check_deletion(Offset::new(4)).unwrap();
+        log.truncate_fully_and_start_at(Offset::new(2), None).unwrap();
+        let overtaken = log.inner.delete_checked(Offset::new(4));
+        assert!(matches!(overtaken, Err(Error::OffsetOutOfRange { .. })), "{overtaken:?}");
+
+        for _ in 0..3 {
+            log.append_record(None, Some(b"later")).unwrap();
+        }
+        assert_eq!(readable(&log), [2, 3, 4]);
+
+        log.close().unwrap();
+        drop(log);
+        assert_eq!(readable(&open()), [2, 3, 4]);
+    }
 }
