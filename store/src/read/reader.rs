@@ -67,10 +67,13 @@ impl Partition {
                     || queue.log().records_since(time, Isolation::Committed).map(|found| found.next_offset());
                 self.read_from(archived.map_or_else(local, Ok)?.get().cast_unsigned())
             };
-            match search() {
+            let found = match search() {
+                Err(error) if error.kind() == crate::ErrorKind::Corrupt => self.scan_since(time),
+                found => found,
+            };
+            match found {
                 // Retention has removed the record, or moved it to the part that was searched first.
                 Err(_) if self.start_offset() != start => {}
-                Err(error) if error.kind() == crate::ErrorKind::Corrupt => return self.scan_since(time),
                 Ok(_) if queue.offload.is_some() && queue.log().log_start_offset() != local_start => {}
                 reader => return reader,
             }
