@@ -132,7 +132,7 @@ impl Inner {
         self.sync_snapshots(&segments, begun.durable, flush_end)?;
         self.sync_dir_changes()?;
         self.flush_new_epochs()?;
-        self.check_files_from(begun.durable)?;
+        self.check_files_from(writer.as_deref(), begun.durable)?;
 
         hooks::after_flush(self, reached, &begun);
         self.checkpoint_flushed(reached, &begun);

@@ -16,7 +16,7 @@
 use kseg_format::Offset;
 
 use crate::error::Result;
-use crate::kafka::partition::Inner;
+use crate::kafka::partition::{Inner, Writer};
 use crate::sync::Ordering;
 
 /// An offset that only the active segment can hold.
@@ -25,23 +25,24 @@ const LAST: Offset = Offset::new(i64::MAX);
 impl Inner {
     /// Fences the log if its active file has lost its name. The caller must not hold the writer lock.
     pub(crate) fn check_active_file(&self) -> Result<()> {
-        self.check_files_from(LAST)
+        self.check_files_from(None, LAST)
     }
 
-    /// Works like [`check_active_file`](Self::check_active_file) for the segment of `offset` and all later ones.
-    pub(super) fn check_files_from(&self, offset: Offset) -> Result<()> {
+    /// Works like [`check_active_file`](Self::check_active_file) for the segment of `offset` and all later ones. A caller that holds the
+    /// writer lock passes it.
+    pub(super) fn check_files_from(&self, writer: Option<&Writer>, offset: Offset) -> Result<()> {
         if self.check_names_from(offset).is_ok() {
             return Ok(());
         }
 
         // The log itself moves or removes a listed file only under this lock.
-        let writer = self.writer.lock();
+        let guard = writer.is_none().then(|| self.writer.lock());
         let Err(error) = self.check_names_from(offset) else { return Ok(()) };
         if self.closed.load(Ordering::Acquire) {
             return Ok(());
         }
         self.fence.set(&error);
-        drop(writer);
+        drop(guard);
 
         self.settle_failed(&error);
         Err(self.fenced())

@@ -1,7 +1,7 @@
 //! The memory of a tail, and the batches that its write leaves in the segment.
 
 use kseg_format::{Codec, TimestampType};
-use kseg_io_backends::Call;
+use kseg_io_backends::{Backend, Call};
 
 use super::*;
 use crate::embedded::commit::fixture::Fixture;
@@ -166,4 +166,17 @@ fn a_batch_that_compression_could_take_over_the_limit_stays_as_it_is() {
 
     let codecs = [0, 1].map(|index| fixture.stored(index, |batch| batch.codec().unwrap()));
     assert_eq!(codecs, [[Codec::None], [Codec::Lz4]]);
+}
+
+#[test]
+fn raising_the_start_fails_if_journalled_records_have_lost_their_segment() {
+    let fixture = Fixture::new(1, &[]);
+    fixture.commit(0, 10);
+    let log = &fixture.logs[0];
+    log.write_tail().unwrap();
+    assert!(fixture.disk.names().remove(&log.dir().join("00000000000000000000.log")).unwrap());
+
+    let raised = log.delete_records_before(Some(Offset::new(1)));
+
+    assert!(matches!(raised, Err(crate::Error::Fenced { .. })), "{raised:?}");
 }
