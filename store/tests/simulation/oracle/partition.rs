@@ -5,11 +5,14 @@ use std::ops::Range;
 
 use kseg_store::StoredRecord;
 
-use super::{CONSUMERS, Change, Effect, Oracle, Place, Tick, Written};
+use super::{CONSUMERS, Change, Effect, Oracle, Place, Settings, Tick, Written};
 
 use crate::plan::DAY;
 use crate::records::number_of;
 use crate::run::{Checked, Rule, require};
+
+/// The size of the largest batch that combines the records of several calls.
+const COMBINED_BATCH_MAX: u64 = 32 << 10;
 
 /// The result of reading a partition.
 #[derive(Default)]
@@ -250,7 +253,23 @@ impl Oracle {
         let later = self.records.iter().filter(|record| record.offset.is_none_or(|own| own > offset));
         let bytes: u64 =
             later.filter(|record| record.place == place).map(|record| record.entry.size_max()).sum();
-        (plan.expires && is_old) || plan.retention_bytes.is_some_and(|limit| bytes >= limit)
+        let exceeds = |limit| bytes >= limit || self.may_block_append(place, offset, bytes);
+        (plan.expires && is_old) || plan.retention_bytes.is_some_and(exceeds)
+    }
+
+    /// Returns whether the batch at `offset` may have kept an append from fitting below the cap, together with `later_bytes`.
+    fn may_block_append(&self, place: Place, offset: u64, later_bytes: u64) -> bool {
+        let Some(own) = self.record_at(place, offset) else { return false };
+        let records = || self.records.iter().filter(|record| record.place == place);
+        let of_call = records().filter(|record| record.call == own.call);
+        let batch_bytes = of_call.map(|record| record.entry.size_max()).sum::<u64>().max(COMBINED_BATCH_MAX);
+
+        let is_exceeded =
+            |settings: &Settings| settings.cap.is_some_and(|cap| batch_bytes + later_bytes > cap);
+        records().filter(|record| record.offset.is_none_or(|other| other > offset)).any(|later| {
+            self.settings(place.name, later.call).iter().any(is_exceeded)
+                && self.may_exceed_cap(place, later.call)
+        })
     }
 
     pub(super) fn may_be_missing(&self, place: Place, offset: u64) -> bool {
