@@ -168,6 +168,7 @@ impl SegmentCopy {
         while let Some(run) = runs.next(&mut headers).map_err(Error::storage)? {
             let batches = match run {
                 Run::Batches(batches) if runs.position() == self.size + batches.len() as u64 => batches,
+                Run::Batches(part) if self.is_divided(extension).map_err(Error::storage)? => part,
                 Run::Hole(_) => continue,
                 Run::Batches(_) => {
                     let (path, position) = (extension.source.path(), self.size);
@@ -182,6 +183,12 @@ impl SegmentCopy {
 
         put_time_entry(&mut indexes[1], self.final_time_entry());
         Ok(indexes)
+    }
+
+    /// Returns whether the next batch of the source spans the end of the copy, because compaction has combined it with later records.
+    fn is_divided(&self, extension: &Extension<'_>) -> Result<bool, IoError> {
+        let next = header_at(&*extension.source, self.size)?;
+        Ok(next.is_some_and(|header| header.next_offset() > extension.end))
     }
 
     /// Records a batch, and adds its index entries.
@@ -260,4 +267,31 @@ fn header_at(file: &dyn RawFile, position: u64) -> Result<Option<BatchHeader>, I
 
 pub(super) fn corrupt(message: String) -> Error {
     Error::with_kind(crate::ErrorKind::Corrupt, format!("{message}; run `kseg verify`"))
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use kseg_format::{BatchOptions, RecordBatchBuilder, Timestamp};
+    use kseg_log::internal::inspect::memory_file;
+
+    use super::*;
+
+    #[test]
+    fn a_batch_that_spans_the_end_is_copied_up_to_that_end() {
+        let mut builder = RecordBatchBuilder::new(BatchOptions::default());
+        for _ in 0..3 {
+            builder.append(Some(Timestamp::new(1)), Some(b"key"), Some(b"value"), &[]).unwrap();
+        }
+        let mut batch = bytes::BytesMut::new();
+        builder.finish(&mut batch).unwrap();
+        let source = memory_file(&batch).unwrap();
+        let extension = Extension { base: 0, source, end: Offset::new(2), config: &LogConfig::default() };
+
+        let mut copy = SegmentCopy::default();
+        copy.scan(&extension, |_, _, _| Ok(())).unwrap();
+
+        assert_eq!((copy.first, copy.next), (Some(0), 2));
+        // The next backup must copy the segment again.
+        assert!(!copy.is_prefix_of(&*extension.source).unwrap());
+    }
 }
