@@ -89,8 +89,8 @@ pub(crate) fn trim_below_cap(log: &StoreLog, cap: u64, refused_bytes: u64) -> Re
     // The batch with the last excess byte stays if the limit needs it, unless it would block an append for good.
     let kept_with_last = kept_max + excess.saturating_sub(place.position);
     let is_needed = kept_with_last.saturating_sub(batch.size() as u64) < limit;
-    let leaves_room = kept_with_last + refused_bytes <= cap;
-    let start = if is_needed && leaves_room { last } else { batch.next_offset() };
+    let blocks_append = refused_bytes > 0 && kept_with_last + refused_bytes > cap;
+    let start = if is_needed && !blocks_append { last } else { batch.next_offset() };
 
     if start > log.log_start_offset() {
         log.delete_records_before_durable(start)?;

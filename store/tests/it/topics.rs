@@ -239,3 +239,16 @@ fn a_large_batch_stays_until_it_blocks_an_append_at_the_cap() {
     append().unwrap();
     assert_eq!(offsets(&partition), [1]);
 }
+
+#[test]
+fn a_lower_cap_alone_does_not_make_retention_keep_less_than_its_limit() {
+    let store = open(memory());
+    let partition = first(&store, "queue", TopicConfig::new().retention_bytes(4000).max_bytes(100_000));
+    partition.append(Record::new(&[7; 75_000])).unwrap().wait().unwrap();
+    partition.flush_to_segments().unwrap();
+
+    store.topic_with("queue", TopicConfig::new().max_bytes(50_000)).unwrap();
+    store.run_maintenance().unwrap();
+
+    assert_eq!(offsets(&partition), [0]);
+}
