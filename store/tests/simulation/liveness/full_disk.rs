@@ -278,7 +278,8 @@ impl<'a> Stage<'a> {
             self.run.device.disk.set_inode_limit(None);
         }
         if self.lacks_inodes_for_journal() {
-            step("an append without the journal", subject.append(queue, 0, &self.value))?;
+            let topic = self.topics.last().expect("the stage has a topic");
+            step("an append without the journal", subject.append(topic, 0, &self.value))?;
             self.run.device.disk.set_inode_limit(None);
         }
 
@@ -305,12 +306,12 @@ impl<'a> Stage<'a> {
         is_blocked && (record..record + self.run.plan.compaction_space()).contains(&free)
     }
 
-    /// A close or a recovery removes the journal, and the deletion of a log's only segment frees no inode for a new one.
+    /// A close or a recovery removes the journal, and the deletion of one segment may leave no inodes for a new one.
     fn lacks_inodes_for_journal(&self) -> bool {
         self.is_atomic
             && self.creation == Creation::NeedsInode
             && self.ending != Ending::Continues
-            && self.deletion == Deletion::All
+            && self.deletion != Deletion::Half
     }
 
     fn refill(&self, subject: &Subject) -> Result<(), Failure> {
