@@ -227,7 +227,7 @@ fn a_cap_with_room_does_not_make_retention_keep_less_than_its_limit() {
 fn a_large_batch_stays_until_it_blocks_an_append_at_the_cap() {
     let store = open(memory());
     let partition = first(&store, "queue", TopicConfig::new().retention_bytes(4000).max_bytes(100_000));
-    let append = || partition.append(Record::new(&[7; 75_000])).and_then(|ack| ack.wait());
+    let append = || partition.append(Record::new(vec![7; 75_000])).and_then(|ack| ack.wait());
 
     append().unwrap();
     partition.flush_to_segments().unwrap();
@@ -244,7 +244,7 @@ fn a_large_batch_stays_until_it_blocks_an_append_at_the_cap() {
 fn a_lower_cap_alone_does_not_make_retention_keep_less_than_its_limit() {
     let store = open(memory());
     let partition = first(&store, "queue", TopicConfig::new().retention_bytes(4000).max_bytes(100_000));
-    partition.append(Record::new(&[7; 75_000])).unwrap().wait().unwrap();
+    partition.append(Record::new(vec![7; 75_000])).unwrap().wait().unwrap();
     partition.flush_to_segments().unwrap();
 
     store.topic_with("queue", TopicConfig::new().max_bytes(50_000)).unwrap();
