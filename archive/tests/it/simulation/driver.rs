@@ -39,6 +39,7 @@ struct Driver {
     attempted: Point,
     maintenance_runs: u32,
     has_disturbed_compaction: bool,
+    may_lack_partition: bool,
     snapshots: Vec<Snapshot>,
 }
 
@@ -75,6 +76,7 @@ impl Driver {
             attempted: Point::default(),
             maintenance_runs: 0,
             has_disturbed_compaction: false,
+            may_lack_partition: false,
             snapshots: Vec::new(),
             rng,
         }
@@ -158,6 +160,7 @@ impl Driver {
             attempted: self.attempted,
             views,
             has_disturbed_compaction: self.has_disturbed_compaction,
+            may_lack_partition: self.may_lack_partition,
         });
     }
 
@@ -215,6 +218,7 @@ impl Driver {
         store.flush_archive()?;
 
         println!("flushed");
+        self.may_lack_partition = false;
         self.archived = Some(self.attempted);
         self.durable = self.attempted;
         Ok(())
@@ -295,6 +299,7 @@ impl Driver {
             .try_for_each(|_| if self.rng.u8(..3) == 0 { self.flush(&store) } else { self.change(&store) });
         println!("disk fault: {result:?}");
         self.has_disturbed_compaction |= self.maintenance_runs > runs_before;
+        self.may_lack_partition = true;
 
         // A partition that has gone offline may fail a read, but must not skip a record.
         if let Ok(events) = store.topic("events").and_then(|topic| topic.partition(0))

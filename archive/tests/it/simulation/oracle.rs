@@ -1,6 +1,7 @@
 //! The expected contents of the store and of its restores.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use kseg_store::Store;
 
@@ -58,6 +59,8 @@ pub(super) struct Snapshot {
     pub(super) views: Vec<BTreeMap<String, View>>,
     /// Whether a compaction may have ended without its checkpoint. The archive then keeps the replaced values of `table`.
     pub(super) has_disturbed_compaction: bool,
+    /// Whether the disk has had a fault since the last successful flush, so that an upload may have left out a partition.
+    pub(super) may_lack_partition: bool,
 }
 
 impl Snapshot {
@@ -77,6 +80,11 @@ impl Snapshot {
         }
 
         let report = archive.verify(|_| {}).unwrap();
+        let left_out = report.gaps.iter().filter(|gap| gap.is_left_out).count();
+        if self.may_lack_partition && left_out > 0 {
+            assert_eq!(report.problems.len(), left_out, "{report:?}");
+            return self.check_partial_restore();
+        }
         assert!(report.problems.is_empty(), "{report:?}");
 
         with_restored(&archive, |store| {
@@ -89,6 +97,24 @@ impl Snapshot {
             Point::read(store).assert_between(self.archived.unwrap_or_default(), self.attempted);
         });
         self.check_lost_manifest();
+    }
+
+    /// Checks that a restore reports the partition that was left out, and still has the records of the last successful flush.
+    fn check_partial_restore(&self) {
+        let dir = scratch();
+        let report = self.client.archive().restorer().partial(true).run(dir.path(), |_| {}).unwrap();
+        assert!(!report.is_complete, "{report:?}");
+
+        let store = Store::builder().maintenance_interval(Duration::MAX).open(dir.path()).unwrap();
+        let Point { end, transactions, .. } = self.archived.unwrap_or_default();
+        for (topic, end_min) in [("events", end), ("output", transactions), ("table", transactions)] {
+            let restored = partition(&store, topic);
+            let end = restored.end_offset();
+            assert!(end >= end_min, "{topic} ends at {end} instead of {end_min}");
+
+            let first = if topic == "table" { end.saturating_sub(KEYS) } else { restored.start_offset() };
+            assert_records(restored.read_from(first).unwrap(), first..end);
+        }
     }
 
     /// Checks that no earlier manifest passes for the newest one, once that was stored twice.
