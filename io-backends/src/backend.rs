@@ -174,15 +174,25 @@ pub trait Namespace: Debug + Send + Sync {
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError>;
 
     /// Returns `true` if `path` is known to have an exclusive [`lock`](Self::lock), or to be the directory of a
-    /// [`lock_subdir`](Self::lock_subdir), in any process. Takes no lock and creates no file.
+    /// [`lock_dir`](Self::lock_dir) or [`lock_subdir`](Self::lock_subdir), in any process. Takes no lock and creates no file.
     ///
     /// This is a hint: `false` can also mean that the state is unknown.
     fn is_locked(&self, path: &Path) -> bool;
 
-    /// Locks the existing directory `dir` exclusively, and takes a shared lock on the file `parent_lock` in its parent, until the
-    /// result is dropped. Does not wait.
+    /// Locks the existing directory `dir` exclusively until the result is dropped. Does not wait.
     ///
-    /// Sibling directories can be locked at the same time. A [`lock`](Self::lock) on the parent's file conflicts in both orders,
+    /// The lock needs no file, so removing one cannot release it. The default implementation calls
+    /// [`lock_subdir`](Self::lock_subdir), which also creates `.lock` in the parent.
+    ///
+    /// # Errors
+    /// Returns [`WouldBlock`](std::io::ErrorKind::WouldBlock) if the lock is already held.
+    fn lock_dir(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
+        self.lock_subdir(dir, ".lock")
+    }
+
+    /// Works like [`lock_dir`](Self::lock_dir), and also takes shared locks on the parent and on its file `parent_lock`.
+    ///
+    /// Sibling directories can be locked at the same time. An exclusive lock on the parent or its file conflicts in both orders,
     /// in any process. Symbolic links are resolved first. The file is created if it is missing, unless the parent is not writable.
     ///
     /// # Errors
@@ -301,6 +311,9 @@ pub struct Stat {
     pub len: u64,
     /// The last modification time. Writes through a memory map may update it late or not at all.
     pub modified: SystemTime,
+    /// The time of the last change of the contents or the metadata, if the engine knows it. Unlike `modified`, it cannot be set,
+    /// so a copy has the time at which it was made. Comparisons ignore it.
+    pub changed: Option<SystemTime>,
     /// The disk space that the file takes in bytes, including preallocated space, if the engine knows it.
     /// Comparisons ignore it, because it can change without a write.
     pub allocated: Option<u64>,
@@ -330,6 +343,7 @@ impl Stat {
             kind,
             len,
             modified,
+            changed: None,
             allocated: None,
             identity: None,
             version: None,

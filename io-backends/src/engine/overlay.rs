@@ -501,6 +501,11 @@ impl Namespace for Names {
         Ok(held)
     }
 
+    fn lock_dir(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
+        self.mirror_dir("lock", dir)?;
+        self.0.above.names().lock_dir(&plain(dir))
+    }
+
     fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
         self.mirror_dir("lock", dir)?;
         let dir = plain(dir);

@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use rustix::fs::OFlags;
 
@@ -19,7 +19,7 @@ use crate::os::anchor::resolve;
 use crate::os::create;
 use crate::os::file_sync::FileSync;
 use crate::os::inode::Inode;
-use crate::os::lock::{Claim, Held, LockMode, SubdirLock, lock_file};
+use crate::os::lock::{Claim, DirLock, Held, LockMode, SubdirLock, lock_file};
 use crate::os::platform;
 use crate::os::unlink;
 use crate::os::writeback::DirtyLimit;
@@ -192,6 +192,10 @@ impl Namespace for StdNames {
         crate::os::lock::is_locked(&resolve(path)).unwrap_or(false)
     }
 
+    fn lock_dir(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
+        Ok(Box::new(named("lock", dir, |dir| DirLock::take(dir, LockMode::Exclusive))?))
+    }
+
     fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
         Ok(Box::new(SubdirLock::take(dir, parent_lock)?))
     }
@@ -346,10 +350,14 @@ fn stat(path: &Path) -> io::Result<Option<Stat>> {
                 metadata.ctime() as u64,
                 metadata.ctime_nsec() as u64,
             ]));
+            let changed = u64::try_from(metadata.ctime()).ok().and_then(|seconds| {
+                SystemTime::UNIX_EPOCH.checked_add(Duration::new(seconds, metadata.ctime_nsec() as u32))
+            });
             Ok(Some(Stat {
                 kind,
                 len: metadata.len(),
                 modified: metadata.modified()?,
+                changed,
                 allocated,
                 identity,
                 version,

@@ -1,4 +1,4 @@
-//! Locks on files, and claims of directories.
+//! Locks on files and directories, and claims of directories.
 //!
 //! On Linux, file locks are open-file-description locks. They conflict with each other, also within a process, and with the classic
 //! fcntl locks that a Java broker takes. Closing another descriptor of the file does not release them. For other
@@ -102,42 +102,72 @@ impl Drop for FileLock {
     }
 }
 
-/// An exclusive lock on a directory and a shared lock on its parent's lock file, released on drop.
+/// A lock on a directory, released on drop.
+///
+/// It is a `flock`, because an exclusive record lock needs a descriptor that is open for writing.
+#[derive(Debug)]
+pub(crate) struct DirLock(File);
+
+impl DirLock {
+    pub(crate) fn take(path: &Path, mode: LockMode) -> io::Result<DirLock> {
+        let dir = open_dir(path, OFlags::empty())?;
+        let operation = match mode {
+            LockMode::Shared => FlockOperation::NonBlockingLockShared,
+            LockMode::Exclusive => FlockOperation::NonBlockingLockExclusive,
+        };
+        flock(&dir, operation).map_err(|error| explain_conflict(error.into()))?;
+
+        if mode == LockMode::Exclusive {
+            // A reader could query the `flock` only by taking it.
+            mark::lower(dir.as_fd(), 0);
+        }
+        Ok(DirLock(dir))
+    }
+}
+
+impl Held for DirLock {}
+
+impl Drop for DirLock {
+    fn drop(&mut self) {
+        mark::raise(self.0.as_fd(), u64::MAX);
+        // If this fails, closing the last descriptor releases the lock.
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
+/// An exclusive lock on a directory, and shared locks on its parent and the parent's lock file.
 #[derive(Debug)]
 pub(crate) struct SubdirLock {
-    dir: File,
-    _parent: Option<Box<dyn Held>>,
+    _own: DirLock,
+    _parent: Option<DirLock>,
+    _parent_file: Option<Box<dyn Held>>,
 }
 
 impl SubdirLock {
     pub(crate) fn take(path: &Path, parent_lock: &str) -> Result<SubdirLock, IoError> {
         let failed = |source| IoError::new("lock", path, source);
-        let dir = open_dir(&resolve(path), OFlags::empty()).map_err(failed)?;
         let file = fs::canonicalize(path).map_err(failed)?.with_file_name(parent_lock);
-        let parent = match lock_file(&file, LockMode::Shared).map_err(|e| IoError::new("lock", &file, e)) {
+        let parent_file = match lock_file(&file, LockMode::Shared).map_err(|e| IoError::new("lock", &file, e))
+        {
             Err(error) if error.verdict() == Verdict::Denied && matches!(file.try_exists(), Ok(false)) => {
                 None
             }
             taken => Some(taken?),
         };
-        flock(&dir, FlockOperation::NonBlockingLockExclusive)
-            .map_err(|e| failed(explain_conflict(e.into())))?;
 
-        // A reader could query the `flock` only by taking it.
-        mark::lower(dir.as_fd(), 0);
-        Ok(SubdirLock { dir, _parent: parent })
+        let parent = file.parent().expect("the path of a file has a parent");
+        let parent = match DirLock::take(parent, LockMode::Shared) {
+            // A directory without read permission cannot be opened.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
+            taken => Some(taken.map_err(|source| IoError::new("lock", parent, source))?),
+        };
+
+        let own = DirLock::take(&resolve(path), LockMode::Exclusive).map_err(failed)?;
+        Ok(SubdirLock { _own: own, _parent: parent, _parent_file: parent_file })
     }
 }
 
 impl Held for SubdirLock {}
-
-impl Drop for SubdirLock {
-    fn drop(&mut self) {
-        mark::raise(self.dir.as_fd(), u64::MAX);
-        // If this fails, closing the last descriptor releases the lock.
-        let _ = flock(&self.dir, FlockOperation::Unlock);
-    }
-}
 
 /// A claim on a directory, released on drop.
 #[derive(Debug)]
@@ -243,7 +273,7 @@ mod tests {
         let _inherited = held.0.try_clone().unwrap();
         drop(held);
         let held = SubdirLock::take(&sub, ".lock").unwrap();
-        let _inherited = held.dir.try_clone().unwrap();
+        let _inherited = held._own.0.try_clone().unwrap();
         drop(held);
         assert!(SubdirLock::take(&sub, ".lock").is_ok());
     }

@@ -13,7 +13,7 @@
 //! | Interrupted operations | The power is cut between operations, so a `replace` that is not atomic passes. Use [`PowerLoss::cut_at`](crate::PowerLoss::cut_at). |
 //! | Memory maps | The durability of stores through a map is not checked. |
 //! | I/O errors | No case fills the disk, and only [`run_durability`] fails a sync. Use [`Faulty`](crate::Faulty). |
-//! | Provided methods | The defaults of `lock_subdir`, `is_locked` and the started operations pass, although they do less. |
+//! | Provided methods | The defaults of `lock_dir` and the started operations pass, although they do less. |
 //! | Free space | A wrapper may report less than its backend, so a wrong unit passes. |
 //! | Races | Concurrent cases see only the interleavings that happen to occur, in one process. |
 

@@ -542,6 +542,10 @@ impl Namespace for PowerLoss {
         self.look("lock", path, || self.inner.names().lock(path))?
     }
 
+    fn lock_dir(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
+        self.look("lock", dir, || self.inner.names().lock_dir(dir))?
+    }
+
     fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
         self.open(&dir.with_file_name(parent_lock), OpenHow::Create)?;
         self.look("lock", dir, || self.inner.names().lock_subdir(dir, parent_lock))?

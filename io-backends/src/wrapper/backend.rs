@@ -142,6 +142,10 @@ impl<W: Wrapper> Namespace for Wrapped<W> {
         self.run(Request::on_path(Call::Lock, path), |names| self.wrapper.lock(names, path))
     }
 
+    fn lock_dir(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
+        self.run(Request::on_path(Call::Lock, dir), |names| names.lock_dir(dir))
+    }
+
     fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
         self.run(Request::on_path(Call::Lock, dir), |names| names.lock_subdir(dir, parent_lock))
     }

@@ -61,7 +61,7 @@ pub enum Call {
     WriteFile,
     /// A call to [`Namespace::replace`].
     Replace,
-    /// A call to [`Namespace::lock`] or [`Namespace::lock_subdir`].
+    /// A call to [`Namespace::lock`], [`Namespace::lock_dir`] or [`Namespace::lock_subdir`].
     Lock,
     /// A call to [`Namespace::set_modified`].
     SetModified,

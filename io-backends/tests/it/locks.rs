@@ -96,7 +96,15 @@ fn a_subdirectory_lock_admits_siblings_and_excludes_the_parent() {
         assert!(Overlay::new(backend.clone()).names().lock_subdir(&a, ".lock").is_ok());
         drop(first);
         assert_eq!(names.lock(&parent).unwrap_err().kind(), WouldBlock);
+        let root = parent.parent().unwrap();
+        assert_eq!(names.lock_dir(root).unwrap_err().kind(), WouldBlock);
         drop(second);
+
+        let owner = names.lock_dir(root).unwrap();
+        let error = names.lock_subdir(&a, ".lock").unwrap_err();
+        assert_eq!((error.kind(), error.path()), (WouldBlock, root));
+        drop(owner);
+
         let _owner = names.lock(&parent).unwrap();
         let error = names.lock_subdir(&a, ".lock").unwrap_err();
         assert_eq!((error.kind(), error.path()), (WouldBlock, &*parent));

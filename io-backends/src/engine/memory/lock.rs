@@ -31,7 +31,7 @@ impl Lock {
 
 impl Held for Guard {}
 
-impl Held for [Guard; 2] {}
+impl Held for [Guard; 3] {}
 
 impl Drop for Guard {
     fn drop(&mut self) {

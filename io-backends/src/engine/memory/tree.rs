@@ -102,6 +102,11 @@ impl Tree {
         }
     }
 
+    fn lock_dir_as(&self, path: &Path, mode: LockMode) -> Result<Guard, IoError> {
+        let guard = self.dir(path).and_then(|dir| dir.lock.take(mode));
+        guard.map_err(|source| IoError::new("lock", path, source))
+    }
+
     fn dir(&self, path: &Path) -> io::Result<Dir> {
         match self.nodes.lock().get(normal(path).as_os_str()) {
             Some(Node::Dir(dir)) => Ok(dir.clone()),
@@ -305,10 +310,15 @@ impl Namespace for Tree {
         Ok(Box::new(self.lock_file(path, LockMode::Exclusive)?))
     }
 
+    fn lock_dir(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
+        Ok(Box::new(self.lock_dir_as(dir, LockMode::Exclusive)?))
+    }
+
     fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
-        let own = self.dir(dir).and_then(|dir| dir.lock.take(LockMode::Exclusive));
-        let own = own.map_err(|source| IoError::new("lock", dir, source))?;
-        Ok(Box::new([own, self.lock_file(&dir.with_file_name(parent_lock), LockMode::Shared)?]))
+        let own = self.lock_dir_as(dir, LockMode::Exclusive)?;
+        let parent_file = self.lock_file(&dir.with_file_name(parent_lock), LockMode::Shared)?;
+        let parent = self.lock_dir_as(dir.parent().unwrap_or(dir), LockMode::Shared)?;
+        Ok(Box::new([own, parent, parent_file]))
     }
 
     fn is_locked(&self, path: &Path) -> bool {

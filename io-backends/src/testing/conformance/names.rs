@@ -285,6 +285,13 @@ fn a_lock_excludes_until_it_is_dropped(fixture: &Fixture) {
     drop((again, new, other));
     assert!(names.stat(&path).unwrap().is_some(), "unlocking must not delete the lock file");
     assert!(!names.is_locked(&path), "Namespace::is_locked reports a lock that nobody holds");
+
+    let dir = fixture.path("locked");
+    names.create_dir_all(&dir).unwrap();
+    let held = names.lock_dir(&dir).unwrap();
+    assert_eq!(names.lock_dir(&dir).unwrap_err().kind(), ErrorKind::WouldBlock);
+    drop(held);
+    drop(names.lock_dir(&dir).unwrap());
 }
 
 fn a_claim_excludes_until_it_is_dropped(fixture: &Fixture) {
