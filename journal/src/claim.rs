@@ -3,6 +3,9 @@
 //! The journal alone cannot show whether an invalid last frame is damaged or torn, or whether it has lost both files. The claim
 //! is a [`Mark`] that may lag behind the journal, but never has more than is durable. Before the journal is removed,
 //! the claim says that the target no longer needs it.
+//!
+//! The file stays after a close. A copy of the closed directory then voids any journal that it is copied over, and an open has a
+//! file to lock on a disk without free inodes.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -16,7 +19,7 @@ use crate::error::is_shortage;
 use crate::mark::Mark;
 
 /// The name of the file in the journal's directory.
-pub(crate) const CLAIM_NAME: &str = "kseg-journal.mark";
+pub const CLAIM_NAME: &str = "kseg-journal.mark";
 
 const VERSION: u8 = 1;
 
@@ -27,7 +30,7 @@ pub(crate) enum Claimed {
     Nothing,
     /// The journal has reached this mark.
     Reached(Mark),
-    /// The target has all entries durably, so any files of the journal are the rest of a removal.
+    /// The target has all entries durably, so any files of the journal are the rest of a removal, or from another moment.
     Obsolete,
 }
 
@@ -67,7 +70,7 @@ impl Claim {
         }
     }
 
-    /// Declares `journal` obsolete, and durably removes it and then the claim. The target must have all entries durably.
+    /// Declares `journal` obsolete, and durably removes it. The target must have all entries durably.
     pub(crate) fn retire(
         &mut self,
         journal: ClosedJournal<'_>,
@@ -75,8 +78,15 @@ impl Claim {
         dir: &Path,
     ) -> Result<(), IoError> {
         self.store(&[VERSION], backend, dir)?;
-        journal.remove()?;
-        self.remove(backend, dir)
+        journal.remove()
+    }
+
+    /// Makes a claim durable that declares the journal obsolete. After a failed sync, it may be only in the page cache.
+    pub(crate) fn confirm_obsolete(&mut self) -> Result<(), IoError> {
+        match self.0.store(&[VERSION]) {
+            Err(error) if is_shortage(&error) => Ok(()),
+            stored => stored,
+        }
     }
 
     /// Replaces the claim with `record`, or on a full disk with nothing. The caller holds the lock of the journal.
@@ -91,6 +101,16 @@ impl Claim {
         backend.names().remove(self.0.path())?;
         backend.names().sync_dir(dir)
     }
+}
+
+/// Durably removes the claim in `dir`, if there is one.
+pub(crate) fn withdraw(backend: &dyn Backend, dir: &Path) -> Result<(), IoError> {
+    let path = dir.join(CLAIM_NAME);
+    if backend.names().stat(&path)?.is_some() {
+        backend.names().remove(&path)?;
+        backend.names().sync_dir(dir)?;
+    }
+    Ok(())
 }
 
 fn encode(mark: Mark) -> [u8; 1 + Mark::LEN] {

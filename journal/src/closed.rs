@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kseg_io_backends::{Backend, Held, IoError, Verdict};
 
-use crate::claim::CLAIM_NAME;
+use crate::claim;
 use crate::file::{FILE_NAMES, JournalFile, exists};
 use crate::frame::BLOCK;
 use crate::mark::Mark;
@@ -24,11 +24,7 @@ pub fn remove(backend: &dyn Backend, dir: &Path) -> Result<(), IoError> {
     let closed = ClosedJournal::lock(backend, dir, None)?;
 
     // The claim of a `Journaled` would take the removal for a loss.
-    let claim = dir.join(CLAIM_NAME);
-    if backend.names().stat(&claim)?.is_some() {
-        backend.names().remove(&claim)?;
-        backend.names().sync_dir(dir)?;
-    }
+    claim::withdraw(backend, dir)?;
     closed.remove()
 }
 
@@ -119,6 +115,32 @@ impl<'a> ClosedJournal<'a> {
         let [(_, other), (last, newest)] = &mut readers[..] else { return Ok(None) };
         let mark = Mark { header: newest.header, frame: last.start, other: other.header };
         Ok(newest.read_frame(last.start)?.map(|_| mark))
+    }
+
+    /// Renames the files to `.cut` files, in place of earlier ones, and returns their paths. The journal must be obsolete.
+    pub(crate) fn set_aside(self) -> Result<Vec<PathBuf>, IoError> {
+        let names = self.backend.names();
+        let mut saved = Vec::new();
+
+        // The first file goes last, because its lock excludes other writers.
+        for LockedFile { path, .. } in self.files.iter().rev() {
+            let mut cut = path.clone();
+            cut.as_mut_os_string().push(".cut");
+
+            let has_entries = match Opened::at(self.backend, path)? {
+                Opened::Absent => false,
+                Opened::Valid(reader) => reader.last_frame()?.end > BLOCK as u64,
+                Opened::Damaged => true,
+            };
+            if has_entries && if_space(names.rename(path, &cut))?.is_some() {
+                saved.push(cut);
+            } else {
+                names.remove(path)?;
+            }
+        }
+
+        names.sync_dir(self.dir)?;
+        Ok(saved)
     }
 
     /// Removes the files, the older entries first. Replaying only those would undo the newer ones.

@@ -19,6 +19,7 @@ use kseg_io_backends::internal::FileIdentity;
 use kseg_io_backends::{Backend, Held, IoError};
 
 pub(crate) use self::zeros::ZEROS_MAX;
+use crate::claim::{self, CLAIM_NAME};
 use crate::error::Error;
 use crate::file::{FILE_NAMES, JournalFile};
 use crate::frame::{BLOCK, ENTRY_PREFIX, Extent, FileHeader, FrameHeader, PAYLOAD_MAX};
@@ -203,6 +204,19 @@ impl Journal {
     /// Fails if `dir` already has a journal, or if the files cannot be created. An empty file may be left, which
     /// the next call reuses.
     pub fn create(backend: Arc<dyn Backend>, dir: &Path, size_max: u64) -> Result<Journal, IoError> {
+        // The claim of a closed `Journaled` would make this journal obsolete.
+        if backend.names().stat(&dir.join(CLAIM_NAME))?.is_some() && !crate::exists(&*backend, dir)? {
+            claim::withdraw(&*backend, dir)?;
+        }
+        Journal::create_files(backend, dir, size_max)
+    }
+
+    /// Works like [`create`](Self::create) for a caller that maintains the claim.
+    pub(crate) fn create_files(
+        backend: Arc<dyn Backend>,
+        dir: &Path,
+        size_max: u64,
+    ) -> Result<Journal, IoError> {
         let paths = FILE_NAMES.map(|name| dir.join(name));
         if backend.names().stat(&paths[1])?.is_some() {
             return Err(IoError::new("create", &paths[1], std::io::ErrorKind::AlreadyExists.into()));

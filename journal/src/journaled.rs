@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kseg_io_backends::internal::DirAnchor;
 use kseg_io_backends::{Backend, Held, IoError, Verdict};
 
-use crate::claim::{Claim, Claimed};
+use crate::claim::{CLAIM_NAME, Claim, Claimed};
 use crate::closed::ClosedJournal;
 use crate::file::{FILE_NAMES, JournalFile};
 use crate::sync::{Mutex, OnceLock};
@@ -22,6 +22,15 @@ const LOG_DIR_FILES: [&str; 4] =
 struct NoLock;
 
 impl Held for NoLock {}
+
+/// The locks that exclude other writers until the disk has space for a journal.
+#[derive(Debug, Default)]
+struct Unstarted {
+    /// The lock of the empty first file.
+    first_file: Option<Box<dyn Held>>,
+    /// The lock of the claim of an earlier run, which needs no new inode.
+    claim: Option<Box<dyn Held>>,
+}
 
 /// The files that a [`Journaled`] protects.
 pub trait Target {
@@ -50,14 +59,14 @@ pub struct Journaled<T> {
     target: T,
     /// Empty until the disk has space for the files.
     journal: OnceLock<Journal>,
-    /// The lock of the empty first file, which excludes other writers until then.
-    unstarted: Mutex<Option<Box<dyn Held>>>,
+    unstarted: Mutex<Unstarted>,
     /// Locked after `unstarted` and `is_discarded`.
     claim: Mutex<Claim>,
     size_max: u64,
     backend: Arc<dyn Backend>,
     dir: PathBuf,
     skipped_last_frame: bool,
+    set_aside: Vec<PathBuf>,
     /// Whether the rest of a journal that has lost a file was removed.
     is_discarded: Mutex<bool>,
     /// Ties `backend` to the directory that was opened, whatever happens to its path.
@@ -67,7 +76,8 @@ pub struct Journaled<T> {
 impl<T: Target> Journaled<T> {
     /// Applies the entries of an earlier run in the existing directory `dir`, and starts a journal of up to `size_max` bytes.
     ///
-    /// If the disk has no space for a new journal, the first commit that finds space starts it.
+    /// If the disk has no space for a new journal, the first commit that finds space starts it. If a closed directory was copied
+    /// over `dir`, the entries that were there before are [set aside](Self::set_aside).
     ///
     /// # Errors
     /// Kind [`WouldBlock`](io::ErrorKind::WouldBlock) if the journal is in use, and [`InvalidData`](io::ErrorKind::InvalidData)
@@ -83,6 +93,12 @@ impl<T: Target> Journaled<T> {
             }
         }
 
+        let claim_path = dir.join(CLAIM_NAME);
+        let claim_lock = match backend.names().stat(&claim_path)?.map(|_| backend.names().lock(&claim_path)) {
+            // A file in a lower layer of overlayfs needs space for its lock.
+            Some(Err(error)) if error.verdict() == Verdict::NoSpace => None,
+            locked => locked.transpose()?,
+        };
         let earlier = ClosedJournal::lock(&*backend, dir, None)?;
         let (mut claim, claimed) = Claim::open(Arc::clone(&backend), dir)?;
         let skipped_last_frame = check_frames(&*backend, dir, claimed)?;
@@ -95,21 +111,26 @@ impl<T: Target> Journaled<T> {
             apply_entries(&*backend, dir, &target)?;
             target.sync().map_err(|error| IoError::new("sync", dir, error))?;
         }
-        if earlier.file_count() > 0 {
-            claim.retire(earlier, &*backend, dir)?
-        } else {
-            earlier.remove()?
+        let mut set_aside = Vec::new();
+        match earlier.file_count() {
+            0 => earlier.remove()?,
+            _ if claimed == Claimed::Obsolete => {
+                claim.confirm_obsolete()?;
+                set_aside = earlier.set_aside()?;
+            }
+            _ => claim.retire(earlier, &*backend, dir)?,
         }
 
         let journaled = Journaled {
             target,
             journal: OnceLock::new(),
-            unstarted: Mutex::new(None),
+            unstarted: Mutex::new(Unstarted { first_file: None, claim: claim_lock }),
             claim: Mutex::new(claim),
             size_max,
             backend,
             dir: dir.to_owned(),
             skipped_last_frame,
+            set_aside,
             is_discarded: Mutex::new(false),
             _anchor: held,
         };
@@ -119,15 +140,16 @@ impl<T: Target> Journaled<T> {
 
     /// Returns the journal, and creates it if necessary. Returns `None` if the disk has no space for it.
     fn start(&self) -> Result<Option<&Journal>, IoError> {
-        let mut lock = self.unstarted.lock();
+        let mut locks = self.unstarted.lock();
         if let Some(journal) = self.journal.get() {
             return Ok(Some(journal));
         }
 
         // The new journal takes this lock itself.
-        *lock = None;
-        match Journal::create(Arc::clone(&self.backend), &self.dir, self.size_max) {
+        locks.first_file = None;
+        match Journal::create_files(Arc::clone(&self.backend), &self.dir, self.size_max) {
             Ok(journal) => {
+                locks.claim = None;
                 // This claim is durable, so that the loss of both files shows even after a power loss.
                 let claimed = self.claim.lock().start(journal.mark(), &*self.backend, &self.dir);
                 if claimed.is_err() {
@@ -137,8 +159,10 @@ impl<T: Target> Journaled<T> {
                 claimed.map(|()| Some(journal))
             }
             Err(error) if error.verdict() == Verdict::NoSpace => {
-                let (_, held) = JournalFile::create_locked(&*self.backend, &self.dir.join(FILE_NAMES[0]))?;
-                *lock = Some(held);
+                match JournalFile::create_locked(&*self.backend, &self.dir.join(FILE_NAMES[0])) {
+                    Err(error) if error.verdict() == Verdict::NoSpace && locks.claim.is_some() => {}
+                    created => locks.first_file = Some(created?.1),
+                }
                 Ok(None)
             }
             Err(error) => Err(error),
@@ -154,6 +178,13 @@ impl<T: Target> Journaled<T> {
     /// have succeeded, as after a power loss during its write.
     pub fn skipped_last_frame(&self) -> bool {
         self.skipped_last_frame
+    }
+
+    /// Returns the `.cut` files with the entries that [`open`](Self::open) did not apply, because the directory had been closed.
+    ///
+    /// They remain from an interrupted [`close`](Self::close), or from before a closed directory was copied over this one.
+    pub fn set_aside(&self) -> &[PathBuf] {
+        &self.set_aside
     }
 
     /// Makes `entry` durable and then applies it. Concurrent calls share a sync. A full journal gets a checkpoint first.
@@ -212,7 +243,7 @@ impl<T: Target> Journaled<T> {
         self.journal.get().map_or(Ok(()), |journal| journal.checkpoint(|| self.sync()))
     }
 
-    /// Syncs the target, removes the journal's files, and returns the target.
+    /// Syncs the target, removes the journal, and returns the target. The small file `kseg-journal.mark` stays.
     ///
     /// # Errors
     /// Fails if the journal has stopped, or on an I/O error. No committed entry is lost.
@@ -221,7 +252,7 @@ impl<T: Target> Journaled<T> {
 
         let lock = match self.journal.get() {
             Some(journal) => journal.take_lock()?,
-            None => self.unstarted.lock().take(),
+            None => self.unstarted.lock().first_file.take(),
         };
         drop(self.journal);
 

@@ -42,6 +42,7 @@ pub use replay::{Event, replay};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::append::append_to_replayed;
+    pub use crate::claim::CLAIM_NAME;
     pub use crate::file::FILE_NAMES;
     pub use crate::invalid::changed_bit;
     pub use crate::replay::unsynced_ranges;
