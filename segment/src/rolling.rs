@@ -7,11 +7,13 @@
 mod checkpoint;
 mod cursor;
 mod directory;
+mod left_over;
 mod losses;
 mod recover;
 mod shrink;
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,6 +26,7 @@ use kseg_io_backends::{Backend, Held, Verdict};
 use self::checkpoint::{Checkpoint, Claim};
 use self::cursor::{Cursor, Cursors};
 use self::directory::Listing;
+use self::left_over::LeftOver;
 use self::losses::unless_corrupt;
 use self::recover::recover;
 use crate::config::{MAX_SEGMENT_SIZE, SegmentConfig};
@@ -54,6 +57,9 @@ pub struct RollingLog {
     segment_bytes: u64,
     next_offset: Offset,
     cut: Option<Cut>,
+    set_aside: Vec<PathBuf>,
+    /// Whether the durable checkpoint names the active segment. Until then, its batches would look [left over](left_over).
+    is_active_claimed: bool,
     /// Whether the next append must roll, because a roll has failed or the active segment is damaged.
     is_rolling: bool,
     /// Whether the name of the active segment is durable.
@@ -74,8 +80,11 @@ impl RollingLog {
     /// Opens or creates the log in `dir`, and recovers its last segment. [`cut`](Self::cut) reports the truncation of
     /// an interrupted write.
     ///
-    /// A segment grows to at most `segment_bytes`, and a larger batch gets a segment of its own. The log locks `dir`, and shares
-    /// a lock on the file `.lock` in its parent.
+    /// A segment grows to at most `segment_bytes`, and a larger batch gets a segment of its own. The log locks `dir`, and does not
+    /// use its parent.
+    ///
+    /// After a closed log was copied over the folder, the call returns that log. [`set_aside`](Self::set_aside) lists the later segments
+    /// that the copy had left in place.
     ///
     /// Bytes that a failed sync missed are written again. Without a valid `kseg-rolling-checkpoint`, the call checks that the segments have
     /// no gap, and writes that file again. Unrelated files, such as `20270101.log`, are ignored. `kseg-log` refuses the same losses as this
@@ -103,15 +112,17 @@ impl RollingLog {
         let names = backend.names();
         DirAnchor::create(names, dir, || names.create_dir_all(dir))?;
         names.sync_ancestors(dir)?;
-        let (anchor, lock) = DirAnchor::lock(&backend, dir, |names| names.lock_subdir(dir, ".lock"))?;
+        let (anchor, lock) = DirAnchor::lock(&backend, dir, |names| names.lock_dir(dir))?;
         let backend = anchor.wrap_relieved(backend);
         let names = backend.names();
 
-        let listing = Listing::read(names, dir)?;
+        let mut listing = Listing::read(names, dir)?;
         listing.check_owner(dir)?;
         finish_evictions(&*backend, dir)?;
         let found = checkpoint::read(names, dir)?;
+        let left_over = LeftOver::take(&mut listing, found.as_ref());
         losses::check(&*backend, dir, &listing, found.as_ref())?;
+        let set_aside = left_over.set_aside(&*backend, dir)?;
 
         let open =
             |&(base, size)| Segment::open(Arc::clone(&backend), dir, base, config.clone(), NO_TIME, size);
@@ -137,9 +148,11 @@ impl RollingLog {
 
         let claim = Claim { resume, ..Claim::new(&sealed, &active, active.size(), next_offset) };
         let mut checkpoint = Checkpoint::open(&backend, dir)?;
-        if found != Some(claim) {
-            checkpoint.raise_durably(claim)?;
-        }
+        let is_active_claimed = match found == Some(claim) {
+            // The roll to an empty segment may have failed to sync its claim.
+            true => active.size() > 0 || sealed.is_empty(),
+            false => checkpoint.raise_durably(claim)?,
+        };
 
         Ok(RollingLog {
             sealed,
@@ -148,6 +161,8 @@ impl RollingLog {
             segment_bytes,
             next_offset,
             cut,
+            set_aside,
+            is_active_claimed,
             is_rolling: false,
             is_truncating: false,
             is_resume_point_due: false,
@@ -186,9 +201,27 @@ impl RollingLog {
     /// [`Error::Lost`] for such a loss, or [`Error::Io`] if a file cannot be read.
     #[doc(hidden)]
     pub fn check(backend: &dyn Backend, dir: &Path) -> Result<()> {
-        let listing = Listing::read(backend.names(), dir)?;
+        let mut listing = Listing::read(backend.names(), dir)?;
         let claim = checkpoint::read(backend.names(), dir)?;
+        LeftOver::take(&mut listing, claim.as_ref());
         losses::check(backend, dir, &listing, claim.as_ref())
+    }
+
+    /// Returns the base offsets of the segments in `dir` that an [`open`](Self::open) would remove or set aside.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read.
+    #[doc(hidden)]
+    pub fn left_over(backend: &dyn Backend, dir: &Path) -> Result<BTreeSet<Offset>> {
+        let mut listing = Listing::read(backend.names(), dir)?;
+        let claim = checkpoint::read(backend.names(), dir)?;
+        let LeftOver { deleted, later } = LeftOver::take(&mut listing, claim.as_ref());
+        Ok(&deleted | &later)
+    }
+
+    /// Returns the `.cut` files with the segments that [`open`](Self::open) found after the end of a closed log.
+    pub fn set_aside(&self) -> &[PathBuf] {
+        &self.set_aside
     }
 
     /// Returns the truncation that [`open`](Self::open) performed, if any.
@@ -222,6 +255,10 @@ impl RollingLog {
             self.roll()?;
         }
 
+        if !self.is_active_claimed {
+            self.checkpoint.lower(self.claim)?;
+            self.is_active_claimed = true;
+        }
         self.is_resume_point_due = false;
 
         // The batch stays in the segment if only its index entry fails.
@@ -249,10 +286,12 @@ impl RollingLog {
         self.sealed.push(std::mem::replace(&mut self.active, next));
         self.is_dir_synced = false;
         self.is_rolling = false;
+        self.is_active_claimed = false;
         self.claim = Claim::new(&self.sealed, &self.active, 0, self.next_offset);
 
         self.sync_name()?;
-        self.checkpoint.raise_durably(self.claim)
+        self.is_active_claimed = self.checkpoint.raise_durably(self.claim)?;
+        Ok(())
     }
 
     /// Makes the name of the active segment durable.
@@ -351,7 +390,7 @@ impl RollingLog {
             Err(error) if error.has_verdict(Verdict::NoSpace) => {}
             Err(error) => return Err(error),
         }
-        self.checkpoint.raise_durably(self.claim)
+        self.checkpoint.raise_durably(self.claim).map(drop)
     }
 
     /// Flushes the log, and trims unused space from its files.

@@ -5,7 +5,11 @@
 use kseg_format::Offset;
 
 use crate::error::{Error, Result};
+use crate::file_names::FileKind;
 use crate::indexes::Indexes;
+use crate::indexes::file::LazyIndex;
+use crate::indexes::file::view::Kind;
+use crate::indexes::foreign::set_aside_if_foreign;
 use crate::scan::Headers;
 use crate::segment::Segment;
 use crate::sync::Ordering;
@@ -24,7 +28,7 @@ impl Segment {
 
         self.admit_indexes();
         if !indexes.offset.is_open() {
-            let existed = indexes.offset.open(self.config.index_size_max)?;
+            let existed = self.open_own(&mut indexes.offset, FileKind::OffsetIndex)?;
             // An index that could not be checked must not be used.
             self.rebuild_unless_sound(indexes, existed, Self::offset_index_is_sound)
                 .inspect_err(|_| if existed { indexes.offset.release() } else { indexes.offset.discard() })?;
@@ -46,12 +50,24 @@ impl Segment {
             if self.size() > 0 {
                 self.open_offset_index(indexes)?;
             }
-            let existed = indexes.time.open(self.config.index_size_max)?;
+            let existed = self.open_own(&mut indexes.time, FileKind::TimeIndex)?;
             self.rebuild_unless_sound(indexes, existed, Self::time_index_is_sound)
                 .inspect_err(|_| if existed { indexes.time.release() } else { indexes.time.discard() })?;
         }
         indexes.time.map_for_lookups();
         Ok(())
+    }
+
+    /// Opens or creates `index`, and returns whether it existed. A new segment does not take over another program's file.
+    fn open_own<K: Kind>(&self, index: &mut LazyIndex<K>, kind: FileKind) -> Result<bool> {
+        let existed = index.open(self.config.index_size_max)?;
+        if !(existed && self.is_new && self.size() == 0) {
+            return Ok(existed);
+        }
+
+        index.release();
+        set_aside_if_foreign(&*self.backend, index.path(), kind)?;
+        index.open(self.config.index_size_max)
     }
 
     /// Rebuilds the indexes unless all entries are in order. Only the first call reads them.

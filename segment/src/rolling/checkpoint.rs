@@ -169,10 +169,10 @@ impl Checkpoint {
         self.note(claim, result).map(drop)
     }
 
-    /// Works like [`raise`](Self::raise), with a sync.
-    pub(super) fn raise_durably(&mut self, claim: Claim) -> Result<()> {
+    /// Works like [`raise`](Self::raise), with a sync. Returns whether the file has the claim.
+    pub(super) fn raise_durably(&mut self, claim: Claim) -> Result<bool> {
         let result = self.file.store(&claim.encode());
-        self.note(claim, result).map(drop)
+        self.note(claim, result)
     }
 
     /// Durably records a claim that leaves out the batches that are about to be removed. On a full disk, it can claim nothing.

@@ -1,5 +1,6 @@
 //! Finds the files of a log.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use kseg_format::Offset;
@@ -13,8 +14,8 @@ use crate::{FileKind, FileName, Result, Suffix, file_name, parse_file_name};
 pub(super) struct Listing {
     /// The base offset and the size of each segment, in ascending order.
     pub(super) segments: Vec<(Offset, u64)>,
-    /// The highest base offset of an index.
-    pub(super) last_indexed: Option<Offset>,
+    /// The base offsets of the indexes.
+    pub(super) indexed: BTreeSet<Offset>,
     pub(super) has_checkpoint: bool,
     is_repair_unfinished: bool,
     /// The name of a file that only a complete partition log writes.
@@ -32,7 +33,7 @@ impl Listing {
             match parse(&name) {
                 _ if is_partition_state(&name) => listing.partition_state = Some(name.into_owned()),
                 Some(file) if file.kind == FileKind::Log => listing.segments.push((file.offset, entry.len)),
-                Some(file) => listing.last_indexed = listing.last_indexed.max(Some(file.offset)),
+                Some(file) => _ = listing.indexed.insert(file.offset),
                 None => {}
             }
         }

@@ -42,7 +42,7 @@ impl Files<'_> {
     fn check_first_and_last(&self, claim: Option<&Claim>) -> Result<()> {
         let segments = &self.listing.segments;
         let last = segments.last().map(|&(base, _)| base);
-        let last_known = self.listing.last_indexed.max(claim.map(|claim| claim.base));
+        let last_known = self.listing.indexed.last().copied().max(claim.map(|claim| claim.base));
         if let Some(base) = last_known.filter(|&base| Some(base) > last) {
             return Err(self.lost(self.path(base), "the segment is missing"));
         }
@@ -96,7 +96,7 @@ impl Files<'_> {
 
     /// Returns whether the file at `base` follows every index, and does not start with a batch of that offset.
     fn is_foreign(&self, base: Offset) -> Result<bool> {
-        if Some(base) <= self.listing.last_indexed {
+        if Some(base) <= self.listing.indexed.last().copied() {
             return Ok(false);
         }
 
