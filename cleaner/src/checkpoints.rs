@@ -1,6 +1,6 @@
 //! The `cleaner-offset-checkpoint` files, which record how far each log has been cleaned.
 //!
-//! Each data directory has one file, which applies only to its own logs. If the file is malformed, those logs
+//! Each data directory has one file, which applies only to its own logs. Any other log has one in its folder. If the file is malformed, those logs
 //! are cleaned from the start, and a `.damaged` copy is saved before the file is rewritten.
 //!
 //! The file has an entry for every log, so rounds in quick succession share a write. A checkpoint that lags only repeats work.
@@ -22,7 +22,7 @@ use kseg_io_backends::internal::DirAnchor;
 use kseg_io_backends::{Backend, Namespace, Stat};
 use kseg_log::TopicPartition;
 use kseg_log::internal::files::OffsetCheckpoint;
-use kseg_log::internal::store::{standalone_partition, with_cleaner_checkpoint};
+use kseg_log::internal::store::with_cleaner_checkpoint;
 
 use crate::error::{Error, Result};
 
@@ -100,7 +100,7 @@ impl Checkpoints {
         Ok(())
     }
 
-    /// Fails unless `dir` is the parent of the log's `folder`, where readers and the next open look for the file.
+    /// Fails unless `dir` is the parent of the log's `folder`.
     pub(crate) fn check_parent(&self, dir: &Path, folder: &Path) -> Result<()> {
         let parent = folder.parent().unwrap_or(folder);
         if dir == parent {
@@ -173,7 +173,7 @@ impl Checkpoints {
             let mut offsets = std::mem::take(&mut cached.offsets);
             offsets.extend(unwritten);
             // Another manager or `Cleaner::compact` may have written an entry, and readers need it to explain the log's gaps.
-            let folders = LazyCell::new(|| partitions_in(backend.names(), dir));
+            let folders = LazyCell::new(|| names_in(backend.names(), dir));
             let may_have_folder = |partition: &TopicPartition| {
                 folders.as_ref().map_or(true, |names| names.contains(&partition.to_string()))
             };
@@ -201,14 +201,10 @@ impl Checkpoints {
     }
 }
 
-/// Returns the names of the partitions that the entries of `dir` can hold, as a partition's folder or as that of a standalone log.
-fn partitions_in(names: &dyn Namespace, dir: &Path) -> Result<BTreeSet<String>> {
-    let mut partitions = BTreeSet::new();
-    for entry in names.list_names(&dir.join("."))? {
-        partitions.insert(standalone_partition(&entry.name).to_string());
-        partitions.insert(entry.name.to_string_lossy().into_owned());
-    }
-    Ok(partitions)
+/// Returns the names of the entries of `dir`.
+fn names_in(names: &dyn Namespace, dir: &Path) -> Result<BTreeSet<String>> {
+    let entries = names.list_names(&dir.join("."))?;
+    Ok(entries.iter().map(|entry| entry.name.to_string_lossy().into_owned()).collect())
 }
 
 /// Converts a log error, mapping I/O errors to [`Error::Io`].

@@ -174,7 +174,7 @@ impl Manager {
         let manager = Manager::new(options, backend, clock)?;
 
         manager.shared.lock().retains_all = true;
-        manager.add(log.dir().parent().unwrap_or(log.dir()), log.clone())?;
+        manager.add(log.checkpoint_dir(), log.clone())?;
         manager.start(1)
     }
 
@@ -240,8 +240,9 @@ impl Manager {
         &self.waiting
     }
 
-    /// Registers a log whose folder is in `dir`. Creates the cleaner checkpoint file there if it is missing. Several managers can
-    /// share that file.
+    /// Registers a log whose folder is in `dir`, and creates its cleaner checkpoint file if that is missing.
+    ///
+    /// The file is in `dir` if that is the log's data directory, and several managers can share it. Otherwise it is in the log's folder.
     ///
     /// Not needed for the logs of a directory attached with [`LogDir::set_compaction`](kseg_log::LogDir::set_compaction).
     ///
@@ -250,9 +251,13 @@ impl Manager {
     pub fn add(&self, dir: &Path, log: impl Into<Arc<Log>>) -> Result<()> {
         let log = log.into();
         let mut shared = self.shared.lock();
-        shared.checkpoints.check_parent(dir, log.dir())?;
+        let checkpoint_dir = log.checkpoint_dir().to_owned();
+        if dir != checkpoint_dir {
+            shared.checkpoints.check_parent(dir, log.dir())?;
+        }
+
         shared.attached.remove(log.partition());
-        shared.add(dir, log)
+        shared.add(&checkpoint_dir, log)
     }
 
     /// Preserves the checkpoint entry of an unregistered partition, such as one whose log failed to open.

@@ -142,6 +142,7 @@ pub(crate) fn from_recovery(log: &Log, mut gaps: Vec<Change>) -> Vec<Change> {
             &report.set_aside,
             "removed a whole segment from the log and saved it in this file",
         ),
+        (Kind::Warning, &report.left_over, "set aside a file from another moment than the closed log"),
         (Kind::Maintenance, &report.removed, "removed a leftover file"),
         (
             Kind::Truncated,

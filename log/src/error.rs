@@ -325,7 +325,7 @@ pub enum Error {
     /// The directory is locked by a broker, another process, or another handle in this process.
     #[error("{path}: locked by this or another process: the data directory is in use")]
     Locked {
-        /// The lock file.
+        /// The directory, or its lock file.
         path: PathBuf,
     },
     /// Cluster metadata, a configuration file or a log's checkpoint file cannot be used.
@@ -495,6 +495,14 @@ impl From<IoError> for Error {
 }
 
 impl Error {
+    /// Converts the error of an attempt to lock a directory.
+    pub(crate) fn of_lock(error: IoError) -> Error {
+        match error.kind() {
+            std::io::ErrorKind::WouldBlock => Error::Locked { path: error.path().to_owned() },
+            _ => Error::Io(error),
+        }
+    }
+
     /// Returns the name of the equivalent Kafka exception. For a storage error this is the underlying cause,
     /// such as `IOException`.
     pub fn kafka_name(&self) -> &'static str {

@@ -5,6 +5,7 @@
 pub(crate) mod chunk;
 #[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod config;
+pub(crate) mod dir_lock;
 #[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod manifest;
 pub(crate) mod offloaded;

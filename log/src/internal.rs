@@ -26,7 +26,8 @@ pub mod inspect {
     };
     pub use crate::inspect::read_only::journal::{Backlog, only_in_journal};
     pub use crate::inspect::read_only::layout::{SegmentFile, is_redpanda_name};
-    pub use crate::inspect::read_only::lone::{has_own_checkpoint, is_lone_log};
+    pub use crate::inspect::read_only::left_over::{LEFT_OVER, left_over_in, take_left_over};
+    pub use crate::inspect::read_only::lone::{has_own_checkpoint, is_lone_log, own_cleaned_end};
     pub use crate::inspect::read_only::losses::{Loss, LossKind, is_claimed};
     pub use crate::inspect::read_only::offloaded::{
         deleted_before, offloaded_warning, stored_deletion, stored_log_start,
@@ -38,7 +39,7 @@ pub mod inspect {
     pub use crate::inspect::read_only::scanner::{ScanError, Scanner, Step};
     pub use crate::inspect::read_only::search::LookupStep;
     pub use crate::inspect::read_only::snapshot::{
-        DirSnapshot, DirState, Folder, FolderStamps, FolderState, LOADS, Stamp, take_left_over,
+        DirSnapshot, DirState, Folder, FolderStamps, FolderState, LOADS, Stamp,
     };
     pub use crate::inspect::read_only::survey::{SegmentSummary, Survey, index_entries};
     pub use crate::inspect::read_only::tail::{JournalIndex, JournalView};
@@ -85,6 +86,10 @@ pub mod files {
     pub use crate::kafka::leader_epoch::EPOCH_JUMP_MAX;
     pub use crate::kafka::partition::needs::Needs;
 
+    pub mod dir_lock {
+        pub use crate::files::dir_lock::{LOCK, is_locked, lock};
+    }
+
     pub mod file_limits {
         pub use crate::file_limits::{CHECKPOINT, MANIFEST, SNAPSHOT, TOPICS};
     }
@@ -100,7 +105,7 @@ pub mod files {
 
 /// The steps of recovery, and the access to open logs, that `kseg-repair` needs.
 pub mod repair {
-    pub use crate::embedded::dir::left_over::{LEFT_OVER, left_over_in, set_aside_left_over};
+    pub use crate::embedded::dir::left_over::{left_over_in_dir, set_aside};
     pub use crate::embedded::dir::offline_replay::OfflineReplay;
     pub use crate::embedded::dir::repairer::{DamagedRange, RepairDir, Repairer, SegmentEnd};
     pub use crate::embedded::dir::replay::is_io;

@@ -24,7 +24,7 @@ pub enum Error {
     },
     /// The store is already open for writing, in this process or another.
     Locked {
-        /// The lock file.
+        /// The directory, or its lock file.
         path: PathBuf,
     },
     /// A record, or a group of records appended atomically, is too large. It was not written.

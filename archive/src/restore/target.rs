@@ -12,6 +12,7 @@ use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Held, IoError, Kind, wait_all};
 use kseg_log::directory::{CLUSTER_METADATA_TOPIC, LoadOptions};
+use kseg_log::internal::files::dir_lock::{self, LOCK};
 use kseg_log::internal::inspect::CopyManifest;
 use kseg_log::internal::own_files::UNFINISHED_COPY;
 use kseg_log::internal::store::is_closed_store;
@@ -36,7 +37,6 @@ use crate::{Archive, ArchivedTopic, Error, Progress, Result};
 const NOTICE: &[u8] = b"{\"this restore is unfinished; run it again\": true}\n";
 /// The start of the notice in every release.
 const NOTICE_START: &[u8] = b"{\"this restore is unfinished;";
-const LOCK: &str = ".lock";
 /// The size of a download from which it is kept after any error.
 const KEPT_BYTES: u64 = 16 << 20;
 /// The number of threads that build indexes and create files. They do not wait for syncs.
@@ -99,7 +99,7 @@ impl Target {
         }
         names.sync_ancestors(&self.dir).map_err(Error::local)?;
 
-        self.lock = Some(names.lock(&self.dir.join(LOCK)).map_err(Error::local)?);
+        self.lock = Some(dir_lock::lock(names, &self.dir).map_err(Error::local)?);
         self.check_unused()?;
         write_notice(&*backend, &self.dir, NOTICE).map_err(Error::local)?;
 

@@ -42,6 +42,10 @@ pub(crate) struct DirStore {
     resume_size: Mutex<u64>,
     /// The partitions that need no recovery, and have not been opened.
     pub(super) untouched: Mutex<BTreeSet<TopicPartition>>,
+    /// The partitions whose folders have been compared with their final claims. A later claim can lag.
+    compared: Mutex<BTreeSet<TopicPartition>>,
+    /// The warnings about the files of another moment that were set aside.
+    pub(super) left_over: Mutex<Vec<String>>,
     /// The partitions that a full disk has kept closed since the open of a directory without replicas.
     postponed: Mutex<BTreeSet<TopicPartition>>,
     /// The warnings about parts of the journal that the replay dropped.

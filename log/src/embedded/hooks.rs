@@ -12,7 +12,7 @@
 //! [`SharedStore`], but never accesses their fields.
 
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
@@ -26,18 +26,20 @@ use super::partition::resume::UnsyncedPoint;
 use crate::error::{Error, Result};
 use crate::files::chunk::{Chunk, ChunkKind};
 use crate::files::manifest::{Change, PartitionClaim};
+use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::ConfigResolver;
 use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::Marks;
-use crate::kafka::partition::open::OpenOptions;
+use crate::kafka::partition::open::{LoadReport, OpenOptions};
 use crate::kafka::partition::{Inner, Log, Writer};
+use crate::own_files::MANIFEST;
 use crate::sync::MutexGuard;
 
 pub(crate) use super::dir::DirStore;
-pub(crate) use super::dir::left_over::set_aside_left_over;
+pub(crate) use super::dir::left_over::{set_aside, set_aside_if_copied};
 pub(crate) use super::dir::open::StoreFiles;
 pub(crate) use super::dir::repairer::{Repairer, SegmentEnd};
 pub(crate) use super::dir::replay::ReplayRepair;
@@ -145,13 +147,18 @@ pub(crate) fn pending_file(key: Key, offsets: &Range<Offset>, batch: &[u8]) -> V
 
 // Opening a log
 
-/// Fails if the logs in `parent` must be opened through their data directory.
-pub(crate) fn check_standalone(backend: &dyn Backend, parent: &Path) -> Result<()> {
-    check_version(backend, parent)?;
-    if kseg_journal::exists(backend, parent)? {
+/// Prepares the data directory `root` for a log that is opened by itself. Fails if its logs must be opened through it.
+pub(crate) fn before_visit(backend: &dyn Backend, root: &Path, report: &mut LoadReport) -> Result<()> {
+    check_version(backend, root)?;
+    if kseg_journal::exists(backend, root)? {
         let cause = "its journal may hold records of this partition; open the directory as a store or `LogDir` \
                      first, or run `kseg repair --write` on it";
-        return Err(Error::Metadata { path: parent.to_owned(), cause: cause.to_owned() });
+        return Err(Error::Metadata { path: root.to_owned(), cause: cause.to_owned() });
+    }
+
+    // The visit removes the marker, without which nothing would show the files of another moment.
+    if backend.names().stat(&root.join(MANIFEST))?.is_some() {
+        report.left_over.extend(set_aside_if_copied(backend, &DirSnapshot::read(backend, root)?)?);
     }
     Ok(())
 }
@@ -225,6 +232,11 @@ pub(crate) fn after_load(log: &mut Log, mode: RecoveryMode) -> Result<()> {
 }
 
 // Opening a directory
+
+/// Reports the files of another moment that were `saved` under other names.
+pub(crate) fn after_setting_aside(dir: &DirInner, saved: &[PathBuf]) {
+    dir.report_left_over(saved);
+}
 
 /// Fails if a store has lost the entry of a topic, or entries of its journal unless `repair` accepts that.
 pub(crate) fn check_dir(dir: &DirInner, repair: Option<ReplayRepair<'_>>) -> Result<()> {

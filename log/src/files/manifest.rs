@@ -37,7 +37,6 @@
 //!   compaction had shortened it. A backup then misses the loss too.
 //! - If a partition loses its only segment before the manifest or a checkpoint covers its records, it continues at the base offset of
 //!   that segment, with a warning. If the indexes are lost too, it can restart at 0.
-//! - If `kseg-log-start` is replaced by an older copy while the store runs, a reader in another process returns deleted records.
 //! - A segment does not name its topic. One that is replaced by a valid segment with the same offsets and size is not detected.
 //! - The manifest has the ids of the last 4,096 deleted topics. After more deletions between two backups, or a rebuild of the manifest,
 //!   any missing topic counts as deleted.

@@ -11,7 +11,7 @@
 //! | Kafka has | Sign |
 //! |---|---|
 //! | The folder in its data directory | `meta.properties` in the parent |
-//! | Appended or rolled | A closed log has grown |
+//! | Appended or rolled | A closed log has grown. Without `partition.metadata`, a later segment alone is [left over](crate::inspect::read_only::left_over) |
 //! | Deleted the oldest segments | The first leader epoch starts later |
 //! | Compacted | A segment has a gap between two batches |
 
@@ -21,7 +21,7 @@ use std::path::Path;
 use kseg_format::Offset;
 use kseg_format::metadata_files::MetaProperties;
 use kseg_io_backends::internal::{SlotFile, Slots};
-use kseg_io_backends::{Backend, OpenHow};
+use kseg_io_backends::{Backend, Entry, OpenHow};
 use kseg_segment::{BatchReader, FileKind, Suffix, file_name};
 
 use crate::error::{Error, Result};
@@ -43,8 +43,18 @@ pub struct Checkpoint {
 
 /// The base offsets and sizes of a folder's files of one kind, in order.
 pub(crate) fn files_of(backend: &dyn Backend, dir: &Path, kind: FileKind) -> Result<Vec<(Offset, u64)>> {
+    files_among(backend, dir, &backend.names().list(dir)?, kind)
+}
+
+/// Works like [`files_of`] for a folder that has these `entries`.
+pub(crate) fn files_among(
+    backend: &dyn Backend,
+    dir: &Path,
+    entries: &[Entry],
+    kind: FileKind,
+) -> Result<Vec<(Offset, u64)>> {
     let mut files = Vec::new();
-    for entry in &backend.names().list(dir)? {
+    for entry in entries {
         let name = parse_own_name(backend, dir, entry)?;
         let name = name.filter(|name| (name.kind, name.suffix) == (kind, Suffix::None));
         files.extend(name.map(|name| (name.offset, entry.len)));

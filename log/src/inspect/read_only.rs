@@ -17,6 +17,7 @@ mod intact;
 #[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod journal;
 pub(crate) mod layout;
+pub(crate) mod left_over;
 pub(crate) mod lone;
 #[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod losses;

@@ -30,6 +30,7 @@ pub(crate) mod open;
 mod load;
 mod logs;
 mod shutdown;
+mod standalone;
 mod topic_admin;
 
 mod background;
@@ -77,8 +78,6 @@ use crate::runtime::active_calls::ActiveCalls;
 pub(crate) use crate::runtime::active_calls::CallGuard;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, note_drop};
-
-const LOCK: &str = ".lock";
 
 const MARKER_SIZE_MAX: u64 = 64 * 1024;
 
@@ -171,6 +170,7 @@ pub(crate) struct DirInner {
     checkpoints: Mutex<Checkpoints>,
     /// Unrecognized entries found when the directory was opened.
     pub(crate) unknown: Vec<String>,
+    standalone: standalone::StandaloneLogs,
 }
 
 impl LogDir {

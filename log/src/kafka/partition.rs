@@ -56,6 +56,7 @@ pub(crate) mod rewrite;
 mod segment_list;
 pub(crate) mod segment_swap;
 mod single_record;
+pub(crate) mod snapshot_files;
 mod snapshot_syncs;
 pub(crate) mod start_file;
 pub(crate) mod state;
@@ -243,6 +244,8 @@ pub(crate) struct Inner {
     removal_synced_at: AtomicU64,
     /// Append and flush latency, shared by all logs in the data directory.
     pub(crate) pressure: Arc<PressureGauge>,
+    /// The data directory of which the folder is a partition, whether or not that directory has opened the log.
+    pub(crate) data_dir: Option<PathBuf>,
     /// The state of the data directory, or `None` for a standalone log.
     pub(crate) shared: Option<Arc<DirShared>>,
     pub(crate) mode: Mode,
@@ -672,6 +675,15 @@ impl Log {
     fn save_settings(&self) -> Result<()> {
         let Some(settings) = &self.owner.settings else { return Ok(()) };
         settings.lock().save(&*self.inner.backend, &self.inner.dir)
+    }
+
+    /// Works like [`save_settings`](Self::save_settings) for a close, which leaves the file in any log outside a data directory.
+    fn save_settings_for_close(&self) -> Result<()> {
+        self.save_settings()?;
+        match (&self.owner.settings, &self.inner.data_dir) {
+            (Some(settings), None) => settings.lock().ensure_file(&*self.inner.backend, &self.inner.dir),
+            _ => Ok(()),
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, write_all};
 use kseg_log::Result;
 use kseg_log::internal::files::parked;
-use kseg_log::internal::repair::{finish_folder, set_aside_left_over};
+use kseg_log::internal::repair::finish_folder;
 use kseg_log::internal::store::move_entry;
 use kseg_segment::{FileKind, Headers};
 
@@ -83,7 +83,7 @@ pub(super) enum Action {
     },
     SetAside(PathBuf),
     /// Sets aside the shared files and the folders that remain from an earlier copy.
-    SetAsideLeftOver(kseg_log::internal::inspect::DirSnapshot),
+    SetAsideLeftOver(Vec<PathBuf>),
     /// Deletes files from one folder.
     Delete(Vec<PathBuf>),
     /// Creates the folder of a partition if it is missing, and moves its journalled records there.
@@ -122,7 +122,7 @@ impl Action {
                 }
                 written => written?,
             },
-            Action::SetAsideLeftOver(snapshot) => _ = set_aside_left_over(backend, &snapshot)?,
+            Action::SetAsideLeftOver(paths) => _ = kseg_log::internal::repair::set_aside(backend, &paths)?,
             Action::Rename { from, to } => {
                 names.rename(&from, &to)?;
                 names.sync_dir(parent(&to))?;

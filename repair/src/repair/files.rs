@@ -6,13 +6,15 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use kseg_format::checkpoint::EpochEntry;
+use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::producer_snapshot::{SnapshotEntry, decode_snapshot};
 use kseg_format::{Batch, BatchHeader, Offset, TopicPartition};
+use kseg_io_backends::IoError;
 use kseg_io_backends::{Backend, Held, Kind, OpenHow};
 use kseg_log::directory::{DirContents, DirKind, parse_dir_name};
-use kseg_log::internal::files::{UnsyncedRoll, file_limits};
+use kseg_log::internal::files::{UnsyncedRoll, dir_lock, file_limits};
 use kseg_log::internal::inspect::{
-    DirSnapshot, FolderState, check_version, field, is_lone_log, is_rolling_log,
+    DirSnapshot, FolderState, check_version, field, has_own_checkpoint, is_lone_log, is_rolling_log,
 };
 use kseg_log::internal::own_files::{ROLLING_CHECKPOINT, STATE};
 use kseg_log::internal::repair::ProducerReplay;
@@ -72,18 +74,21 @@ impl Scope {
             (_, partition) => partition,
         };
         let (names, single) = (backend.names(), only.is_some());
-        let root = if single { parent(path) } else { path }.to_owned();
+        // A standalone log needs nothing from its parent, where other logs and programs can be at work.
+        let has_id = || !matches!(names.stat(&path.join(PartitionMetadata::FILE_NAME)), Ok(None));
+        let is_lone = single && is_lone_log(backend, path) && !has_id();
+        let root = if single && !is_lone { parent(path) } else { path }.to_owned();
         check_version(backend, &root)?;
-        let lock = || match single && is_lone_log(backend, path) {
-            // Other logs in the parent can stay open.
-            true => names.lock_subdir(path, ".lock"),
-            false => names.lock(&root.join(".lock")),
-        };
-        let lock = (!dry_run).then(lock).transpose().map_err(|error| match error.kind() {
-            ErrorKind::WouldBlock => Error::Locked { path: error.path().to_owned() },
-            _ => Error::Io(error),
-        })?;
+
+        let mut locks = Vec::new();
+        if !dry_run && !is_lone {
+            locks.push(dir_lock::lock(names, &root).map_err(lock_error)?);
+        }
         let snapshot = DirSnapshot::read(backend, &root)?.infer_if_store(backend)?;
+        if !is_lone {
+            snapshot.check_not_journaled()?;
+        }
+
         let mut partitions = Vec::from_iter(only);
         if !single {
             let folders =
@@ -99,7 +104,29 @@ impl Scope {
                 partitions.extend(lone.map(|partition| (folder, partition, DirKind::Current)));
             }
         }
+
+        // The lock of the directory does not exclude a log that does not belong to it.
+        for (folder, ..) in &partitions {
+            if !dry_run && (single || has_own_checkpoint(backend, folder)) {
+                locks.push(names.lock_dir(folder).map_err(lock_error)?);
+            }
+        }
+        let lock = (!dry_run).then(|| Box::new(Locks { _held: locks }) as Box<dyn Held>);
         Ok(Scope { root, partitions, single, lock, snapshot })
+    }
+}
+
+#[derive(Debug)]
+struct Locks {
+    _held: Vec<Box<dyn Held>>,
+}
+
+impl Held for Locks {}
+
+fn lock_error(error: IoError) -> Error {
+    match error.kind() {
+        ErrorKind::WouldBlock => Error::Locked { path: error.path().to_owned() },
+        _ => Error::Io(error),
     }
 }
 

@@ -14,12 +14,12 @@ use kseg_log::internal::files::{
     Change, Manifest, ManifestWriter, PartitionClaim, SavedConfig, Stored, TopicClaim, Topics, file_limits,
     new_id, read_topic_id,
 };
-use kseg_log::internal::inspect::{DirSnapshot, DirState, FolderState, LossKind};
+use kseg_log::internal::inspect::{DirSnapshot, FolderState, LEFT_OVER, LossKind, left_over_in};
 use kseg_log::internal::own_files;
 use kseg_log::internal::own_files::{
     CONFIG, MANIFEST, POSITIONS_TOPIC, Place, TOPIC_CHANGES, TOPICS, removal_marker,
 };
-use kseg_log::internal::repair::{LEFT_OVER, left_over_in};
+use kseg_log::internal::repair::left_over_in_dir;
 use kseg_log::internal::store::LOST_SETTINGS;
 use kseg_log::{Error, Result};
 
@@ -51,18 +51,18 @@ pub(super) fn plan_directory(
     let root = scope.root.clone();
     let mut draft = Draft::default();
 
-    if snapshot.state() == DirState::CopyOverOpen {
-        draft.note(
-            StepKind::SetAside,
-            &root,
-            "rename the files and folders that remain from an earlier copy of the store",
-        );
-        draft.actions.push(Action::SetAsideLeftOver(snapshot.clone()));
-    }
+    let mut left_over = left_over_in_dir(backend, snapshot)?;
     for (folder, partition, _) in scope.partitions.iter().filter(|(.., kind)| *kind == DirKind::Current) {
-        // The plan of the partition reports an unreadable folder.
-        let paths = left_over_in(backend, folder, snapshot.final_claim(partition)).unwrap_or_default();
-        paths.into_iter().for_each(|path| draft.set_aside(path, LEFT_OVER));
+        if snapshot.final_claim(partition).is_none() {
+            // The plan of the partition reports an unreadable folder.
+            left_over.extend(left_over_in(backend, folder, None).unwrap_or_default());
+        }
+    }
+    for path in &left_over {
+        draft.note(StepKind::SetAside, path, format!("rename: {LEFT_OVER}"));
+    }
+    if !left_over.is_empty() {
+        draft.actions.push(Action::SetAsideLeftOver(left_over));
     }
 
     if snapshot.manifest_damage().is_some() {

@@ -13,13 +13,13 @@ use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Backend, Kind};
 use kseg_log::Error;
 use kseg_log::directory::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
-use kseg_log::internal::files::{CHECKPOINTS, Checkpoint, Needs, has_broker_files};
+use kseg_log::internal::files::{CHECKPOINTS, Checkpoint, Needs, dir_lock, has_broker_files};
 use kseg_log::internal::inspect::gap::{Gap, GapStatus, Marks};
 use kseg_log::internal::inspect::{
-    FolderStamps, Offloaded, Result, evidence, gap, is_rolling_log, stored_log_start, take_left_over,
+    FolderStamps, LEFT_OVER, Offloaded, Result, evidence, gap, is_rolling_log, own_cleaned_end,
+    stored_log_start, take_left_over,
 };
 use kseg_log::internal::own_files::{REPAIR_UNFINISHED, ROLLING_CHECKPOINT, SETTINGS, STATE};
-use kseg_log::internal::repair::LEFT_OVER;
 use kseg_segment::{FileKind, RollingLog, Suffix, file_name, parse_file_name};
 
 use super::change::Change;
@@ -60,6 +60,8 @@ pub(super) struct Partition<'a> {
     orphans: BTreeSet<i64>,
     /// The offset up to which the checkpoint in the folder shows that the log was synced.
     own_end: Option<i64>,
+    /// The offset up to which the checkpoint in the folder shows that the log was compacted.
+    own_cleaned_end: Option<i64>,
     /// Whether this is a `RollingLog` with a checkpoint. Its offsets have no gaps.
     is_rolling: bool,
     /// The base offsets of segments that are being deleted or replaced.
@@ -90,10 +92,10 @@ impl<'a> Partition<'a> {
         let (mut entries, stamps) = FolderStamps::list(backend, dir)?;
         let name = dir.file_name().and_then(|name| parse_dir_name(name.to_str()?).ok());
         let current = name.as_ref().filter(|(_, kind)| *kind == DirKind::Current);
-        for entry in
-            take_left_over(current.and_then(|(key, _)| directory.snapshot.final_claim(key)), &mut entries)
-        {
-            let message = format!("{}; the next open or `kseg repair` renames it", LEFT_OVER);
+        let claim = current.and_then(|(key, _)| directory.snapshot.final_claim(key));
+        // The checks below report an unreadable file.
+        for entry in take_left_over(backend, dir, claim.as_ref(), &mut entries).unwrap_or_default() {
+            let message = format!("{LEFT_OVER}; the next open or `kseg repair` renames it");
             report.add(Finding::new(Problem::FileName, &dir.join(entry.name), message).error_if(false));
         }
 
@@ -112,6 +114,7 @@ impl<'a> Partition<'a> {
             batch_files: Vec::new(),
             orphans: BTreeSet::new(),
             own_end: None,
+            own_cleaned_end: None,
             is_rolling: false,
             renamed: BTreeSet::new(),
             epochs: side_files::epochs(backend, &dir.join(LEADER_EPOCHS), &mut report),
@@ -120,6 +123,9 @@ impl<'a> Partition<'a> {
         };
         partition.epochs.take_if(|epochs| epochs.is_empty() && is_rolling_log(backend, dir));
         let has_rolling_checkpoint = entries.iter().any(|entry| entry.name == ROLLING_CHECKPOINT);
+        if entries.iter().any(|entry| entry.name == CLEANER_OFFSETS) {
+            partition.own_cleaned_end = own_cleaned_end(backend, dir).ok().flatten().map(Offset::get);
+        }
         let has_settings = entries.iter().any(|entry| entry.name == SETTINGS);
         for entry in entries.into_iter().filter(|entry| entry.kind == Kind::File) {
             partition.add_file(entry.name.to_string_lossy().into_owned(), &mut report);
@@ -299,7 +305,8 @@ impl<'a> Partition<'a> {
     }
 
     fn checkpoint(&self, name: &str) -> Option<i64> {
-        self.directory.get(name, self.key.as_ref()?)
+        let shared = self.key.as_ref().and_then(|key| self.directory.get(name, key));
+        if name == CLEANER_OFFSETS { shared.max(self.own_cleaned_end) } else { shared }
     }
 
     fn path(&self, segment: usize) -> PathBuf {
@@ -324,7 +331,7 @@ impl<'a> Partition<'a> {
         }
 
         let before = &self.directory.snapshot;
-        let is_running = self.backend.names().is_locked(&before.root().join(".lock"));
+        let is_running = dir_lock::is_locked(self.backend.names(), before.root());
         let stamps = FolderStamps::of(self.backend, self.dir);
         let after = self.directory.refreshed().snapshot;
         let change =

@@ -26,6 +26,7 @@ use kseg_format::{Offset, Uuid};
 use kseg_io_backends::{Entry, Held, IoError, Kind, Op, OpenHow, wait_all, write_all};
 use kseg_log::LogDir;
 use kseg_log::directory::{DirKind, parse_dir_name};
+use kseg_log::internal::files::dir_lock;
 use kseg_log::internal::inspect::Offloaded;
 use kseg_log::internal::store::move_entry;
 use kseg_log::internal::{inspect, own_files};
@@ -37,7 +38,7 @@ use crate::sync::try_for_each;
 use crate::{Backend, Error, Result};
 
 pub(super) const STAGING: &str = own_files::BACKUP_STAGING;
-pub(super) const LOCK: &str = ".lock";
+pub(super) const LOCK: &str = dir_lock::LOCK;
 /// The file with the default settings of a directory.
 pub const CONFIG_FILE: &str = own_files::CONFIG;
 /// The end of the name of a partition's staged file.
@@ -80,9 +81,8 @@ fn mark_unfinished(backend: &dyn Backend, dir: &Path) -> Result<()> {
 
 /// Takes the lock that an open store holds.
 pub(super) fn lock(backend: &dyn Backend, dir: &Path) -> Result<Box<dyn Held>> {
-    let path = dir.join(LOCK);
-    backend.names().lock(&path).map_err(|error| match error.kind() {
-        std::io::ErrorKind::WouldBlock => Error::Locked { path },
+    dir_lock::lock(backend.names(), dir).map_err(|error| match error.kind() {
+        std::io::ErrorKind::WouldBlock => Error::Locked { path: error.path().to_owned() },
         _ => Error::storage(error),
     })
 }

@@ -380,7 +380,7 @@ impl<'a> Copier<'a> {
         files.push((LogDir::TOPICS_FILE, topics_file));
         let config = read_config_file(source.backend(), source.path())?;
         files.extend(config.map(|config| (commit::CONFIG_FILE, config)));
-        files.extend(Overflow::file(&cut.overflow));
+        files.extend(Overflow::files(&cut.overflow));
         files.extend(snapshot_at(source, cut)?.map(positions::Snapshot::into_file));
         let requests = deletion_requests(source, cut)?;
         files.extend(requests.iter().map(|name| (name.as_str(), Vec::new())));

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, OpenHow, RawFile};
-use kseg_log::internal::files::OffsetCheckpoint;
+use kseg_log::internal::files::{OffsetCheckpoint, dir_lock};
 use kseg_log::internal::inspect::{Offloaded, judge_gap};
 use kseg_log::internal::own_files;
 use kseg_log::read::ReadWarning;
@@ -95,7 +95,7 @@ pub trait Source {
 
     /// Returns whether a store or a broker has the directory open.
     fn is_locked(&self) -> bool {
-        self.backend().names().is_locked(&self.path().join(super::commit::LOCK))
+        dir_lock::is_locked(self.backend().names(), self.path())
     }
 
     /// Returns a cut with all acknowledged records, no partial transaction and no position beyond its data.

@@ -115,7 +115,7 @@ pub(crate) fn recover(
 
     warnings.extend(dir.damaged_checkpoints().iter().map(ToString::to_string));
     warnings.extend_from_slice(dir.journal_losses());
-    warnings.extend(dir.manifest_warning());
+    warnings.extend(dir.file_warnings());
     warnings.extend(
         loaded
             .failed

@@ -129,7 +129,7 @@ impl Positions {
 
 /// Returns the name and contents of a file from which a store loads `positions` when it opens, unless there are none.
 pub fn positions_file(positions: &Table) -> Option<(&'static str, Vec<u8>)> {
-    Overflow::file(positions)
+    Overflow::files(positions).into_iter().find(|(_, contents)| !contents.is_empty())
 }
 
 /// Returns an upper bound for the size of the record that saves the position `key`.

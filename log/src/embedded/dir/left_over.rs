@@ -1,91 +1,106 @@
-//! Setting aside the files that remain when a store is copied over an earlier copy, as by two runs of `rsync`.
+//! Setting aside the files that are [left over](crate::inspect::read_only::left_over) from another moment.
+//!
+//! The evidence is in the files of the closed state, which no step here changes. An interrupted call can therefore be repeated.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kseg_format::Offset;
 use kseg_io_backends::Backend;
 use kseg_segment::internal::unused_cut_name;
-use kseg_segment::{FileKind, Suffix, file_name};
+use kseg_segment::{FileKind, Suffix, parse_file_name};
 use tracing::warn;
 
 use crate::error::Result;
-use crate::files::manifest::PartitionClaim;
-use crate::files::start_file::StartFile;
-use crate::inspect::read_only::snapshot::{DirSnapshot, DirState, take_left_over};
+use crate::error::class::is_permission_denied;
+use crate::inspect::read_only::left_over::{LEFT_OVER, left_over_in};
+use crate::inspect::read_only::lone::parent_of;
+use crate::inspect::read_only::snapshot::{DirSnapshot, FolderState};
+use crate::kafka::dir::DirInner;
 use crate::kafka::dir::remove_in_place::move_partition_folder;
-use crate::kafka::topic_name::{DirKind, dir_name};
-use crate::own_files::LOG_START;
+use crate::kafka::topic_name::{DirKind, dir_name, parse_dir_name};
+use crate::own_files::{self, Place};
 use crate::runtime::random::unique;
 
-/// The reason that is reported for each such file.
-pub const LEFT_OVER: &str = "it remains from an earlier copy of the store";
-
-/// Sets aside the shared files and the folders of an earlier copy, and returns whether `snapshot` is outdated.
-pub fn set_aside_left_over(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<bool> {
-    let is_copy = snapshot.state() == DirState::CopyOverOpen;
-    if !snapshot.may_have_left_over_starts() {
-        return Ok(false);
-    }
-
+/// Returns the paths of everything that is left over in a data directory, in the order for [`set_aside`].
+///
+/// # Errors
+/// Fails if a file cannot be read. A folder without permission is skipped, because opening its log reports that.
+pub fn left_over_in_dir(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
     for folder in snapshot.folders()? {
-        if folder.kind != DirKind::Current {
+        let is_partition =
+            folder.kind == DirKind::Current && folder.path.ends_with(folder.partition.to_string());
+        let claim = snapshot.final_claim(&folder.partition);
+        if !is_partition || folder.state != FolderState::Present || claim.is_none() {
             continue;
         }
 
-        if snapshot.is_left_over(&folder.partition) {
-            let name = dir_name(&folder.partition, DirKind::Stray, unique());
-            rename(backend, &folder.path, &folder.path.with_file_name(name))?;
-            continue;
+        match left_over_in(backend, &folder.path, claim.as_ref()) {
+            Err(error) if is_permission_denied(&error) => {}
+            found => paths.extend(found?),
         }
+    }
 
-        let offset = match StartFile::read(backend, &folder.path) {
-            // Opening the log reports this, and the other topics stay usable.
-            Err(_) if !is_copy => None,
-            file => file?.offset(),
+    paths.extend(snapshot.left_over_names().iter().map(|name| snapshot.root().join(name)));
+    Ok(paths)
+}
+
+/// Sets aside what is left over in a directory that may be a copy. Call it before the marker is removed.
+pub(crate) fn set_aside_if_copied(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<Vec<PathBuf>> {
+    if !snapshot.may_be_copied() {
+        return Ok(Vec::new());
+    }
+    set_aside(backend, &left_over_in_dir(backend, snapshot)?)
+}
+
+/// Durably renames each file to a `.cut` file, and each folder to a stray one. Returns the new paths of those that hold data.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn set_aside(backend: &dyn Backend, paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    let names = backend.names();
+    let (of_segments, others): (Vec<_>, Vec<_>) =
+        paths.iter().partition(|path| is_side_file_of_segment(path));
+
+    // These go first, because an index without its segment would look like a loss.
+    for path in &of_segments {
+        names.rename(path, &unused_cut_name(names, path)?)?;
+    }
+    for folder in BTreeSet::from_iter(of_segments.iter().map(|path| parent_of(path))) {
+        names.sync_dir(folder)?;
+    }
+
+    let mut saved = Vec::new();
+    for path in others {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let target = match parse_dir_name(&name) {
+            Ok((partition, _)) if !own_files::contains(Place::DataDir, &name) => {
+                path.with_file_name(dir_name(&partition, DirKind::Stray, unique()))
+            }
+            _ => unused_cut_name(names, path)?,
         };
-        if snapshot.is_left_over_start(&folder.partition, offset) {
-            set_aside(backend, vec![folder.path.join(LOG_START)])?;
+        move_partition_folder(backend, path, &target)?;
+        names.sync_dir(parent_of(path))?;
+
+        warn!(from = %path.display(), to = %target.display(), "renamed, because {LEFT_OVER}");
+        saved.push(target);
+    }
+    Ok(saved)
+}
+
+/// Returns whether `path` is an index or a producer snapshot.
+fn is_side_file_of_segment(path: &Path) -> bool {
+    let file = path.file_name().and_then(|name| parse_file_name(name.to_str()?));
+    file.is_some_and(|file| file.kind != FileKind::Log && file.suffix == Suffix::None)
+}
+
+impl DirInner {
+    /// Reports the `saved` files and folders among the warnings of the open.
+    pub(crate) fn report_left_over(&self, saved: &[PathBuf]) {
+        for path in saved {
+            let warning = format!("{}: set aside, because {LEFT_OVER}", path.display());
+            self.store.left_over.lock().push(warning.clone());
+            self.warn(warning);
         }
-        if let Some(base) = snapshot.left_over_base(&folder.partition) {
-            set_aside_segment(backend, &folder.path, base)?;
-        }
     }
-    set_aside(backend, snapshot.left_over_files().iter().map(|name| snapshot.root().join(name)).collect())?;
-    Ok(is_copy)
-}
-
-/// Sets aside the segment at `base` unless it is empty. Its log file goes last, so that an interrupted call is repeated.
-fn set_aside_segment(backend: &dyn Backend, folder: &Path, base: Offset) -> Result<()> {
-    let path = |kind| folder.join(file_name(base, kind, Suffix::None));
-    if backend.names().stat(&path(FileKind::Log))?.is_none_or(|log| log.len == 0) {
-        return Ok(());
-    }
-
-    for kind in FileKind::OF_SEGMENT.into_iter().filter(|&kind| kind != FileKind::Log) {
-        backend.names().remove(&path(kind))?;
-    }
-    set_aside(backend, vec![path(FileKind::Log)])
-}
-
-/// Returns the files of an earlier copy in the `folder` of a closed store.
-pub fn left_over_in(
-    backend: &dyn Backend,
-    folder: &Path,
-    claim: Option<&PartitionClaim>,
-) -> Result<Vec<PathBuf>> {
-    let mut entries = if claim.is_some() { backend.names().list(folder)? } else { Vec::new() };
-    Ok(take_left_over(claim, &mut entries).iter().map(|entry| folder.join(&entry.name)).collect())
-}
-
-/// Renames each file to a `.cut` file.
-pub(super) fn set_aside(backend: &dyn Backend, paths: Vec<PathBuf>) -> Result<()> {
-    paths.iter().try_for_each(|path| rename(backend, path, &unused_cut_name(backend.names(), path)?))
-}
-
-fn rename(backend: &dyn Backend, from: &Path, to: &Path) -> Result<()> {
-    move_partition_folder(backend, from, to)?;
-    backend.names().sync_dir(from.parent().unwrap_or(from))?;
-
-    warn!(from = %from.display(), to = %to.display(), "renamed, because {LEFT_OVER}");
-    Ok(())
 }

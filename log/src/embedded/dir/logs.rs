@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use kseg_format::TopicPartition;
 
-use super::left_over::{left_over_in, set_aside};
+use super::left_over::set_aside;
 use crate::error::{Error, Result};
 use crate::files::manifest::PartitionClaim;
+use crate::inspect::read_only::left_over::left_over_in;
 use crate::inspect::read_only::losses::{check_last_batch, first_epoch_start};
+use crate::inspect::read_only::snapshot::copied::if_final;
 use crate::inspect::read_only::snapshot::log_start;
 use crate::kafka::dir::DirInner;
 use crate::kafka::dir_shared::policy::{RecoveryMode, space_for_repair};
@@ -25,8 +27,11 @@ impl DirInner {
     ) -> Result<Arc<Log>> {
         let folder = self.folder(partition);
         let backend = &*self.options.backend;
-        let final_claim = claim.filter(|_| self.clean && self.store.was_sealed);
-        set_aside(backend, left_over_in(backend, &folder, final_claim)?)?;
+        let was_closed = self.clean && self.store.was_sealed;
+        if was_closed {
+            self.set_aside_left_over(partition, claim, &options)?;
+        }
+
         let mut is_suspect = false;
         match check_last_batch(backend, &folder, claim) {
             // Recovery can leave the batch in place. Otherwise, `recheck_claim` reports it.
@@ -43,7 +48,7 @@ impl DirInner {
         options.log_start_offset = log_start_offset;
         options.clean |= self.store.untouched.lock().remove(partition);
 
-        if let (Some(claim), None) = (claim, final_claim) {
+        if let (Some(claim), false) = (claim, was_closed) {
             self.check_unclaimed_start(partition, claim, log_start_offset)?;
         }
 
@@ -52,6 +57,26 @@ impl DirInner {
         let log = Arc::new(log);
         self.adopt_log(&log, claim, mode.on_gap)?;
         Ok(log)
+    }
+
+    /// Sets aside the files that the `claim` of the last shutdown does not vouch for, unless the log was opened since.
+    fn set_aside_left_over(
+        &self,
+        partition: &TopicPartition,
+        claim: Option<&PartitionClaim>,
+        options: &OpenOptions,
+    ) -> Result<()> {
+        let is_unresolved =
+            self.shared.store.manifest.read(|manifest| manifest.unresolved.contains_key(partition));
+        let claim = claim.and_then(|claim| if_final(claim, options.log_start_offset, options.recovery_point));
+        if claim.is_some() && !is_unresolved && !self.store.compared.lock().contains(partition) {
+            let backend = &*self.options.backend;
+            let saved = set_aside(backend, &left_over_in(backend, &self.folder(partition), claim)?)?;
+            self.report_left_over(&saved);
+        }
+
+        self.store.compared.lock().insert(partition.clone());
+        Ok(())
     }
 
     /// Returns whether the directory is a store's, and a copy of the last claimed segment does not fit.

@@ -184,7 +184,7 @@ impl DirInner {
         let id = self.config.lock().required_id(&partition.topic);
 
         let end = manifest.read(|manifest| manifest.known_end(partition));
-        let is_final = self.clean && self.store.was_sealed;
+        let is_final = self.clean && self.store.was_sealed && !self.store.compared.lock().contains(partition);
         for loss in losses::of_partition(backend, &self.path, partition, id, claim.as_ref(), is_final, end)? {
             match (&loss.kind, id) {
                 (LossKind::Pending, Some(id)) => parked::deliver(backend, &self.path, partition, id)?,

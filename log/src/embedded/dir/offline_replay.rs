@@ -38,8 +38,9 @@ impl OfflineReplay {
         let mut options = LogDirOptions { sources: sources.clone(), ..LogDirOptions::new(backend) };
         let mut opening = Opening::new(Mode::Replica, &mut options);
         opening.recovery.on_gap = on_gap;
+        opening.visits_standalone_logs = true;
         let LockedDir(mut dir) =
-            LogDir::prepare_with(path, options, opening, &|_, _| Ok(Box::new(HeldByCaller)))?;
+            LogDir::prepare_with(path, options, opening, |_, _| Ok(Box::new(HeldByCaller)))?;
         let is_broker_dir = dir.config.lock().is_broker_dir();
         dir.is_broker_dir = is_broker_dir;
         dir.begin_manifest()?;

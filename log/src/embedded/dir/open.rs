@@ -15,6 +15,7 @@ use crate::embedded::dir_shared::SharedStore;
 use crate::embedded::dir_shared::resume::ResumePoints;
 use crate::embedded::journal::SharedJournal;
 use crate::error::Result;
+use crate::files::dir_lock;
 use crate::files::manifest::{ManifestWriter, Stored};
 use crate::inspect::read_only::remains::Inspector;
 use crate::inspect::read_only::snapshot::{DirSnapshot, DirState};
@@ -45,7 +46,7 @@ impl LogDir {
             opening.recovery.protect_durable = false;
             opening.recovery.on_gap = OnGap::Fill;
         }
-        let locked = LogDir::prepare_with(path, options, opening, &|names, file| names.lock(file))?;
+        let locked = LogDir::prepare_with(path, options, opening, dir_lock::lock)?;
 
         let repair =
             repairer.zip(repair_backend).map(|(repairer, backend)| ReplayRepair { repairer, backend });
@@ -58,9 +59,12 @@ impl LogDir {
         let mut options = LogDirOptions { protect_durable_records: true, sync_before_roll: true, ..options };
         let mut opening = Opening::new(Mode::Replica, &mut options);
         // A standalone log has its own evidence, and would not update a manifest.
+        opening.visits_standalone_logs = true;
         opening.keeps_manifest = !has_standalone_log(&*options.backend, path)?;
 
-        LogDir::prepare_with(path, options, opening, &|names, file| names.lock(file))?.begin()
+        let locked = LogDir::prepare_with(path, options, opening, dir_lock::lock)?;
+        locked.check_standalone_logs_are_closed()?;
+        locked.begin()
     }
 }
 
@@ -165,6 +169,8 @@ impl StoreFiles {
             journal,
             resume_size: Mutex::new(0),
             untouched: Mutex::default(),
+            compared: Mutex::default(),
+            left_over: Mutex::default(),
             postponed: Mutex::default(),
             journal_losses: Vec::new(),
         };

@@ -27,7 +27,6 @@ impl Takeover {
         root: &Path,
         partition: &TopicPartition,
     ) -> Result<Option<Self>> {
-        let root = if root.as_os_str().is_empty() { Path::new(".") } else { root };
         if backend.names().stat(&root.join(MANIFEST))?.is_none() {
             return Ok(None);
         }

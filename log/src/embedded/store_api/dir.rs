@@ -106,9 +106,11 @@ impl StoreDir {
         self.inner.open_logs().into_iter().map(|(_, log)| StoreLog(log)).collect()
     }
 
-    /// Returns a warning if the manifest was lost or damaged when the directory was opened.
-    pub fn manifest_warning(&self) -> Option<String> {
-        self.inner.manifest_warning()
+    /// Returns the warnings about a lost or damaged manifest, and about the files of another moment that were set aside.
+    pub fn file_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::from_iter(self.inner.manifest_warning());
+        warnings.extend_from_slice(&self.inner.store.left_over.lock());
+        warnings
     }
 
     /// Returns the partitions that must exist, with their last durable state.

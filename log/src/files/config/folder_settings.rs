@@ -37,15 +37,19 @@ pub(crate) struct FolderSettings {
     current: Settings,
     /// Differs from `current` until the next [`save`](Self::save) that finds space.
     saved: Settings,
+    has_file: bool,
 }
 
 impl FolderSettings {
     /// Reads the settings in `folder`, and adds the keys that `config` sets.
     pub(crate) fn load(backend: &dyn Backend, folder: &Path, config: &LogConfig) -> Result<Self> {
-        let saved = read(backend, folder)?;
+        let saved = read_file(backend, folder)?;
+        let has_file = saved.is_some();
+        let saved = saved.unwrap_or_default();
+
         let mut current = saved.clone();
         current.extend(config.explicit_settings());
-        Ok(FolderSettings { current, saved })
+        Ok(FolderSettings { current, saved, has_file })
     }
 
     pub(crate) fn current(&self) -> &Settings {
@@ -62,12 +66,20 @@ impl FolderSettings {
     ///
     /// A full disk is not an error, because a lower retention may be the way to free space.
     pub(crate) fn save(&mut self, backend: &dyn Backend, folder: &Path) -> Result<()> {
-        if self.current == self.saved {
-            return Ok(());
-        }
+        if self.current == self.saved { Ok(()) } else { self.store(backend, folder) }
+    }
 
+    /// Writes the file even without settings, so that a copy of the closed log replaces any later ones.
+    pub(crate) fn ensure_file(&mut self, backend: &dyn Backend, folder: &Path) -> Result<()> {
+        if self.has_file { Ok(()) } else { self.store(backend, folder) }
+    }
+
+    fn store(&mut self, backend: &dyn Backend, folder: &Path) -> Result<()> {
         match write(backend, folder, &self.current) {
-            Ok(()) => self.saved.clone_from(&self.current),
+            Ok(()) => {
+                self.saved.clone_from(&self.current);
+                self.has_file = true;
+            }
             Err(error) if error.is_disk_full() => {
                 tracing::warn!(dir = %folder.display(), "the settings are not saved yet: {error}");
                 self.remove_outdated_cleanup(backend, folder)?;
@@ -87,6 +99,7 @@ impl FolderSettings {
         backend.names().remove(&folder.join(SETTINGS))?;
         backend.names().sync_dir(folder)?;
         self.saved.clear();
+        self.has_file = false;
         Ok(())
     }
 }
@@ -96,10 +109,14 @@ impl FolderSettings {
 /// # Errors
 /// [`Error::Metadata`] if the file is damaged, and [`Error::Io`].
 pub fn read(backend: &dyn Backend, folder: &Path) -> Result<Settings> {
-    let path = folder.join(SETTINGS);
-    let Some(bytes) = file_limits::SETTINGS.read(backend.names(), &path)? else { return Ok(Settings::new()) };
+    Ok(read_file(backend, folder)?.unwrap_or_default())
+}
 
-    parse(&bytes).map_err(|cause| {
+fn read_file(backend: &dyn Backend, folder: &Path) -> Result<Option<Settings>> {
+    let path = folder.join(SETTINGS);
+    let Some(bytes) = file_limits::SETTINGS.read(backend.names(), &path)? else { return Ok(None) };
+
+    parse(&bytes).map(Some).map_err(|cause| {
         let cause = format!("{cause}; restore the file, or remove it and open the log with its settings");
         Error::Metadata { path, cause }
     })

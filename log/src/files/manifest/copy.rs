@@ -24,6 +24,9 @@ impl Default for CopyManifest {
 }
 
 impl CopyManifest {
+    /// The seal of a copy that has not been opened.
+    pub(crate) const SEQUENCE: u64 = 1;
+
     /// Starts with the deletions that `source` has recorded.
     pub(crate) fn new(source: &Manifest) -> CopyManifest {
         let deleted = source.deleted.clone();
@@ -42,12 +45,10 @@ impl CopyManifest {
 
     /// Adds the topics in `topics_file`, and returns the names and contents of the manifest and the file with its seal.
     pub fn finish(mut self, topics_file: &[u8]) -> Result<[(&'static str, Vec<u8>); 2]> {
-        const SEQUENCE: u64 = 1;
-
         for (name, topic) in Topics::parse(topics_file, Path::new(TOPICS), &LogConfig::default())?.0 {
             self.0.topics.insert(name, TopicClaim::Exact(topic));
         }
-        let marker = marker_bytes(&CleanShutdown::parse(&[]), Some(SEQUENCE));
-        Ok([(MANIFEST, codec::encode(SEQUENCE, &self.0)), (CleanShutdown::FILE_NAME, marker)])
+        let marker = marker_bytes(&CleanShutdown::parse(&[]), Some(Self::SEQUENCE));
+        Ok([(MANIFEST, codec::encode(Self::SEQUENCE, &self.0)), (CleanShutdown::FILE_NAME, marker)])
     }
 }

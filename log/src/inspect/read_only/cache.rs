@@ -33,8 +33,8 @@ pub struct ReadCache {
     /// The partition's entry in each checkpoint.
     pub(super) checkpoints: [Memo<Stamp, Option<Offset>>; CHECKPOINTS.len()],
     pub(super) start: Memo<Vec<Stamp>, ClaimedStart>,
-    /// Whether the folder or the manifest has had a log start offset.
-    pub(super) has_seen_start: Mutex<bool>,
+    /// The highest log start offset that the folder or the manifest has had.
+    pub(super) highest_start: Mutex<Option<Offset>>,
     /// Keyed by the data directory. It keeps the journal's index between readers.
     pub(super) journal: Memo<PathBuf, JournalView>,
     /// The latest state of the data directory in which it had no pending file of the partition.

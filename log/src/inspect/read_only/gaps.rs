@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, Timestamp};
 
 use super::event::ReadWarning;
@@ -47,8 +46,7 @@ fn check(
     if offsets.is_empty() {
         return None;
     }
-    let (segment, cleaned) =
-        (file.map(|file| file.base), partition.checkpoint(CLEANER_OFFSETS).ok().flatten());
+    let (segment, cleaned) = (file.map(|file| file.base), partition.cleaned_end());
     let retired = layout.retired.range(segment.unwrap_or(offsets.start)..).next().copied();
     // Compaction rewrites the indexes too, so entries in the gap show that the file has lost its end.
     let indexed = file.filter(|_| retired.is_none_or(|base| base >= offsets.end)).map_or(0, |file| {

@@ -18,6 +18,7 @@ use super::journal::locate;
 use super::layout::{Layout, SegmentSet};
 use super::partition::Partition;
 use super::snapshot::{DirSnapshot, Stamp};
+use crate::files::dir_lock;
 use crate::files::manifest::{ManifestCursor, SegmentClaim};
 use crate::own_files::{MANIFEST, TOPIC_CHANGES, TOPICS};
 
@@ -55,7 +56,7 @@ impl Evidence {
         let (.., final_claim) = partition.stored_start();
         let segments = Layout::default().current_set(partition, final_claim).ok()?;
 
-        let has_writer = backend.names().is_locked(&root.join(".lock"));
+        let has_writer = dir_lock::is_locked(backend.names(), root);
         let seal = Stamp::of(backend, &root.join(TOPIC_CHANGES)).ok()?;
         let mut stamps = settled_stamps(backend, root, &SHARED_FILES);
         if !has_writer && let Some(active) = segments.segments.last() {

@@ -40,6 +40,7 @@ use super::tail::JournalView;
 use crate::error::Error;
 use crate::files::chunk::Chunk;
 use crate::files::config::topics_file::TOPICS;
+use crate::files::dir_lock;
 use crate::files::parked;
 use crate::files::partition_metadata::read_topic_id;
 use crate::inspect::read_only::remains::Remains;
@@ -159,7 +160,7 @@ pub struct Summary {
 impl Summary {
     /// Summarizes the journal in `root`. Returns `None` if there is none, or if a writer has the directory open.
     pub fn of_idle(backend: &dyn Backend, root: &Path) -> Result<Option<Arc<Summary>>, IoError> {
-        if !kseg_journal::exists(backend, root)? || backend.names().is_locked(&root.join(".lock")) {
+        if !kseg_journal::exists(backend, root)? || dir_lock::is_locked(backend.names(), root) {
             return Ok(None);
         }
         Summary::of(backend, root)
@@ -174,10 +175,7 @@ impl Summary {
         if files.is_empty() {
             return Ok(None);
         }
-        let is_left_over = |snapshot: DirSnapshot| {
-            snapshot.left_over_files().contains(&kseg_journal::internal::FILE_NAMES[0])
-        };
-        if DirSnapshot::load(backend, root).is_ok_and(is_left_over) {
+        if DirSnapshot::load(backend, root).is_ok_and(|snapshot| snapshot.has_foreign_journal()) {
             return Ok(None);
         }
 
@@ -391,7 +389,7 @@ pub(super) fn check_needed_frame(
     offset: Offset,
 ) -> Result<(), ReadError> {
     let Some(((root, _), frame)) = locate(folder).zip(hidden.frame) else { return Ok(()) };
-    if backend.names().is_locked(&root.join(".lock")) {
+    if dir_lock::is_locked(backend.names(), &root) {
         let reason = format!(
             "cannot read offset {offset}, because {} is damaged at position {}",
             frame.file_name(),

@@ -12,8 +12,9 @@ use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::event::{ReadError, ReadWarning, Result};
 use super::journal::{Hidden, check_needed_frame, waiting_records};
+use super::left_over::take_left_over;
 use super::partition::Partition;
-use super::snapshot::{Stamp, take_left_over};
+use super::snapshot::Stamp;
 use super::tail::{Journalled, Polled};
 use super::unfinished::{Progress, progress};
 use crate::error::Error;
@@ -88,7 +89,7 @@ impl SegmentSet {
 
         let is_expected = |segment: &SegmentFile| {
             segment.base <= offsets.start
-                || segment.base == offsets.end
+                || (segment.base == offsets.end && segment.size == 0)
                 || claimed.binary_search_by_key(&segment.base, |claim| claim.offsets.start).is_ok()
         };
         !has_swap && self.segments.iter().all(is_expected)
@@ -362,7 +363,8 @@ impl Listing {
         }
 
         // A writer may have opened the store since the claim was read.
-        let left_over = take_left_over(final_claim, &mut entries);
+        let left_over = take_left_over(&*partition.backend, &partition.dir, final_claim, &mut entries);
+        let left_over = left_over.map_err(ReadError::Log)?;
         if !left_over.is_empty() && partition.stored_start().2.as_deref() != final_claim {
             entries.extend(left_over);
         }

@@ -1,11 +1,32 @@
-//! Recognizes the folders of logs that keep their own checkpoint. Such a folder can have any name.
+//! Recognizes standalone logs. Their folders can have any name, and belong to the parent only if that is a data directory.
 
+use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
-use kseg_format::metadata_files::MetaProperties;
-use kseg_io_backends::Backend;
+use kseg_format::Offset;
+use kseg_format::checkpoint::checkpoint_files::{
+    CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS,
+};
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
+use kseg_io_backends::{Backend, IoError};
 
-use crate::own_files::{MANIFEST, ROLLING_CHECKPOINT, STATE, TOPICS};
+use crate::error::Result;
+use crate::files::dir_lock::LOCK;
+use crate::files::offset_checkpoint::OffsetCheckpoint;
+use crate::kafka::topic_name::{DirKind, parse_dir_name};
+use crate::own_files::{CONFIG, MANIFEST, ROLLING_CHECKPOINT, STATE, TOPICS};
+
+/// The files of which a data directory has at least one. A `Journaled` has a journal too, and many programs have a `.lock`.
+pub(crate) const DATA_DIR_FILES: [&str; 8] = [
+    MANIFEST,
+    MetaProperties::FILE_NAME,
+    TOPICS,
+    RECOVERY_POINTS,
+    LOG_STARTS,
+    HIGH_WATERMARKS,
+    CleanShutdown::FILE_NAME,
+    CONFIG,
+];
 
 /// Returns whether `dir` has the checkpoint of a standalone [`Log`](crate::Log) or of a [`RollingLog`](kseg_segment::RollingLog).
 pub fn has_own_checkpoint(backend: &dyn Backend, dir: &Path) -> bool {
@@ -14,14 +35,56 @@ pub fn has_own_checkpoint(backend: &dyn Backend, dir: &Path) -> bool {
         .any(|name| matches!(backend.names().stat(&dir.join(name)), Ok(Some(_))))
 }
 
-/// Returns whether `dir` has its own checkpoint, and its parent is not the data directory of a store, a `LogDir` or a broker.
+/// Returns whether `dir` has its own checkpoint, and is not a partition's folder in a data directory.
 pub fn is_lone_log(backend: &dyn Backend, dir: &Path) -> bool {
-    let lacks = |path: PathBuf| matches!(backend.names().stat(&path), Ok(None));
-    let shared_files =
-        [MANIFEST, TOPICS, MetaProperties::FILE_NAME].into_iter().chain(kseg_journal::internal::FILE_NAMES);
+    has_own_checkpoint(backend, dir) && matches!(data_dir_of(backend, &named_path(backend, dir)), Ok(None))
+}
 
-    // A path such as `.` or a symbolic link can hide the data directory.
-    let resolved = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-    let mut paths = shared_files.flat_map(|name| [dir.with_file_name(name), resolved.with_file_name(name)]);
-    has_own_checkpoint(backend, dir) && paths.all(lacks)
+/// Returns the parent of `folder` if that is a data directory, and `folder` has the name of one of its partitions.
+pub(crate) fn data_dir_of(backend: &dyn Backend, folder: &Path) -> Result<Option<PathBuf>, IoError> {
+    let name = folder.file_name().unwrap_or_default().to_string_lossy();
+    let Ok((partition, kind)) = parse_dir_name(&name) else { return Ok(None) };
+    let (names, parent) = (backend.names(), parent_of(folder));
+
+    // Only a broker takes `shard-01` for `shard-1`.
+    if kind == DirKind::Current && name != partition.to_string() {
+        return Ok(names.stat(&parent.join(MetaProperties::FILE_NAME))?.map(|_| parent.to_owned()));
+    }
+
+    for name in DATA_DIR_FILES {
+        if names.stat(&parent.join(name))?.is_some() {
+            return Ok(Some(parent.to_owned()));
+        }
+    }
+    // A replica's directory has no other file before its first checkpoint.
+    Ok(names.is_locked(&parent.join(LOCK)).then(|| parent.to_owned()))
+}
+
+/// Returns the directory that contains `folder`.
+pub(crate) fn parent_of(folder: &Path) -> &Path {
+    folder.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Returns the real path of `folder` if a path such as `.` hides its name, or a symbolic link hides its data directory.
+pub(crate) fn named_path<'p>(backend: &dyn Backend, folder: &'p Path) -> Cow<'p, Path> {
+    let has_name = folder.file_name().is_some();
+    if has_name && !folder.is_symlink() {
+        return folder.into();
+    }
+    let Ok(real) = folder.canonicalize() else { return folder.into() };
+
+    // The backend may have no real files.
+    let identity = |path| backend.names().stat(path).ok().flatten().and_then(|stat| stat.identity);
+    let is_same = identity(folder).is_some_and(|own| Some(own) == identity(&real));
+    let is_in_data_dir = |path| matches!(data_dir_of(backend, path), Ok(Some(_)));
+    let reveals_more = !has_name || (is_in_data_dir(&real) && !is_in_data_dir(folder));
+    if is_same && reveals_more { real.into() } else { folder.into() }
+}
+
+/// Returns the offset up to which the standalone log in `folder` has been compacted, if the folder records it.
+///
+/// The file's only entry counts under any name, because the folder may have been renamed.
+pub fn own_cleaned_end(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset>> {
+    let offsets = OffsetCheckpoint::new(folder.join(CLEANER_OFFSETS)).read(backend.names())?;
+    Ok(offsets.into_values().max())
 }

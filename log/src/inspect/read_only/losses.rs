@@ -20,12 +20,14 @@ use super::hints::seek_offset;
 use super::image::{end_after_damage, find_batch};
 use super::journal::{PendingFile, locate};
 use super::layout::{Layout, SegmentFile};
+use super::left_over::take_left_over;
 use super::offloaded::deleted_before;
 use super::scanner::Scanner;
-use super::snapshot::{DirSnapshot, FolderState, LOADS, Stamp, take_left_over};
+use super::snapshot::{DirSnapshot, FolderState, LOADS, Stamp};
 use crate::error::{Error, Result};
 use crate::file_limits;
 use crate::files::config::topics_file::Topics;
+use crate::files::dir_lock;
 use crate::files::manifest::{Manifest, PartitionClaim, SegmentClaim, TopicClaim};
 use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::files::parked;
@@ -126,7 +128,7 @@ pub(crate) fn of_unclaimed_journal(backend: &dyn Backend, root: &Path) -> Result
     Ok(Some(Loss { path: root.join(MANIFEST), offsets: Range::default(), kind: LossKind::Manifest }))
 }
 
-/// Returns the layout of a folder, or `None` if it is missing. A `final_claim` excludes the files of an earlier copy.
+/// Returns the layout of a folder, or `None` if it is missing. A `final_claim` excludes the files of another moment.
 pub(super) fn list(
     backend: &dyn Backend,
     folder: &Path,
@@ -138,7 +140,7 @@ pub(super) fn list(
         }
         entries => entries?,
     };
-    take_left_over(final_claim, &mut entries);
+    take_left_over(backend, folder, final_claim, &mut entries)?;
 
     let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
     let listing = files.filter_map(|entry| Some((entry.name.into_string().ok()?, entry.len))).collect();
@@ -443,7 +445,7 @@ impl DirSnapshot {
                 partition,
                 id,
                 manifest.partitions.get(partition),
-                snapshot.final_claim(partition).is_some(),
+                snapshot.final_claim(partition).is_some_and(|claim| claim.segments.is_some()),
                 manifest.known_end(partition),
             )?;
 
@@ -483,7 +485,7 @@ impl DirSnapshot {
     /// Returns the loss of the journal, which can affect any partition.
     pub fn journal_loss(&self, backend: &dyn Backend) -> Result<Option<Loss>> {
         // A running store writes its manifest again.
-        if self.stored.may_have_had_journal && !backend.names().is_locked(&self.root().join(".lock")) {
+        if self.stored.may_have_had_journal && !dir_lock::is_locked(backend.names(), self.root()) {
             return self.journal_loss_without_manifest(backend);
         }
 

@@ -1,14 +1,16 @@
 //! The records before a partition's first local one, which a store has deleted or left only in its archive.
 
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Offset, Timestamp};
 use kseg_io_backends::Backend;
+use kseg_segment::{FileKind, Suffix, file_name};
 
 use super::event::{ReadError, ReadWarning};
 use super::journal::locate;
+use super::left_over::is_start_vouched;
 use super::partition::Partition;
 use super::snapshot::DirSnapshot;
 use super::tail::JournalView;
@@ -29,7 +31,7 @@ pub fn deleted_before(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
 
 /// Works like [`deleted_before`] without the journal.
 pub fn stored_deletion(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
-    Ok(read_start_file(backend, folder)?.offset.unwrap_or_default())
+    Ok(vouched_start(backend, folder, None)?.offset.unwrap_or_default())
 }
 
 /// The log start offset in a partition's folder.
@@ -42,32 +44,42 @@ pub struct OwnStart {
 
 /// Returns the log start offset that a log stored in its own `folder`.
 pub fn stored_log_start(backend: &dyn Backend, folder: &Path) -> Result<OwnStart> {
-    let checkpointed = Checkpoint::read(backend, folder)?.map(|stored| stored.log_start);
-    let file = read_start_file(backend, folder)?;
-    Ok(OwnStart { offset: checkpointed.max(file.offset), ..file })
+    vouched_start(backend, folder, Checkpoint::read(backend, folder)?)
 }
 
-/// Returns the offset in the start file of `folder`, unless an earlier copy has left that file behind.
-fn read_start_file(backend: &dyn Backend, folder: &Path) -> Result<OwnStart> {
-    let has = |dir: &Path, name| backend.names().stat(&dir.join(name)).map(|stat| stat.is_some());
-    if !has(folder, LOG_START)? {
-        return Ok(OwnStart::default());
+/// Returns the higher offset of the start file of `folder` and its `state`, unless they are [left over](super::left_over).
+fn vouched_start(backend: &dyn Backend, folder: &Path, state: Option<Checkpoint>) -> Result<OwnStart> {
+    let size = |path: PathBuf| backend.names().stat(&path).map(|stat| stat.map(|stat| stat.len));
+    let has_file = size(folder.join(LOG_START))?.is_some();
+    let checkpointed = state.map(|state| state.log_start);
+    if !has_file && checkpointed <= Some(Offset::ZERO) {
+        return Ok(OwnStart { offset: checkpointed, is_damaged: false });
     }
 
-    // The snapshot comes first, because an open sets the file aside before it removes the evidence.
-    let copy = match locate(folder) {
-        Some((root, id)) if has(&root, CleanShutdown::FILE_NAME)? => {
+    // The record of the close comes first, because an open sets the files aside before it removes that evidence.
+    let mut closed = match locate(folder) {
+        Some((root, id)) if size(root.join(CleanShutdown::FILE_NAME))?.is_some() => {
             // Other checks report an unreadable manifest.
-            DirSnapshot::load(backend, &root).ok().zip(Some(id))
+            let claim = DirSnapshot::load(backend, &root).ok().and_then(|snapshot| snapshot.final_claim(&id));
+            claim.map(|claim| claim.offsets.start)
         }
         _ => None,
     };
-    let file = StartFile::read(backend, folder)?;
-    let offset = file.offset();
-    if copy.is_some_and(|(snapshot, id)| snapshot.is_left_over_start(&id, offset)) {
-        return Ok(OwnStart::default());
+    if let Some((base, closed_size)) = state.and_then(|state| state.closed_at)
+        && closed.is_none()
+        && size(folder.join(file_name(base, FileKind::Log, Suffix::None)))? == Some(closed_size)
+    {
+        closed = checkpointed;
     }
-    Ok(OwnStart { offset, is_damaged: !file.was_valid })
+
+    let file = if has_file { Some(StartFile::read(backend, folder)?) } else { None };
+    let mut own = OwnStart { offset: None, is_damaged: file.as_ref().is_some_and(|file| !file.was_valid) };
+    for offset in [checkpointed, file.and_then(|file| file.offset())].into_iter().flatten() {
+        if closed.map_or(Ok(true), |closed| is_start_vouched(backend, folder, closed, offset))? {
+            own.offset = own.offset.max(Some(offset));
+        }
+    }
+    Ok(own)
 }
 
 impl Offloaded {

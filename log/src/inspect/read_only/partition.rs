@@ -5,7 +5,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::checkpoint::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::checkpoint::checkpoint_files::{
+    CLEANER_OFFSETS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
+};
 use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
@@ -17,12 +19,14 @@ use super::event::{ReadError, ReadWarning, Result};
 use super::file::BufferedFile;
 use super::journal::{self, PendingFile, check_parked, locate};
 use super::layout::{Layout, SegmentSet};
+use super::lone::own_cleaned_end;
 use super::losses::{Loss, LossKind, REMEDY, first_epoch_start};
 use super::offloaded::stored_log_start;
 use super::scanner::Scanner;
 use super::snapshot::{DirSnapshot, Stamp, log_start};
 use super::tail::{JournalView, Loaded, Polled};
 use crate::error::Error;
+use crate::files::dir_lock;
 use crate::files::manifest::PartitionClaim;
 use crate::files::offset_checkpoint::CHECKPOINTS;
 use crate::files::partition_metadata::read_topic_id;
@@ -31,7 +35,7 @@ use crate::inspect::gap;
 use crate::inspect::rolling::is_rolling_log;
 use crate::kafka::config::{ConfigResolver, ConfigSources};
 use crate::kafka::topic_name::parse_dir_name;
-use crate::own_files::{MANIFEST, PENDING, TOPIC_CHANGES};
+use crate::own_files::{LOG_START, MANIFEST, PENDING, TOPIC_CHANGES};
 
 /// The log start offset that the checkpoint and the manifest give.
 #[derive(Clone, Debug, Default)]
@@ -233,6 +237,12 @@ impl Partition {
         self.parent.as_ref().map(|(parent, partition)| Ok((load(parent)?, partition))).transpose()
     }
 
+    /// Returns the offset up to which the log has been compacted. An unreadable file is no evidence.
+    pub(super) fn cleaned_end(&self) -> Option<Offset> {
+        let own = own_cleaned_end(&*self.backend, &self.dir).ok().flatten();
+        own.max(self.checkpoint(CLEANER_OFFSETS).ok().flatten())
+    }
+
     /// Returns the partition's entry in a checkpoint file of the data directory.
     pub(super) fn checkpoint(&self, name: &str) -> Result<Option<Offset>, Error> {
         let Some((parent, partition)) = &self.parent else { return Ok(None) };
@@ -254,17 +264,14 @@ impl Partition {
         let own = stored_log_start(&*self.backend, &self.dir);
         let is_damaged = own.as_ref().is_ok_and(|own| own.is_damaged);
         let own = own.map(|own| own.offset);
-        if matches!(own, Ok(Some(_))) {
-            *self.cache.has_seen_start.lock() = true;
-        }
-        let may_be_lost = matches!(own, Ok(None)) && *self.cache.has_seen_start.lock();
+        let may_be_outdated = own.as_ref().is_ok_and(|&own| own < self.note_start(own));
 
         let mut final_claim = None;
         let checkpointed = self.checkpoint(LOG_STARTS).and_then(|checkpointed| {
-            // An open store has no segments from an earlier copy, so its manifest only has to confirm a checkpoint, or to
+            // An open store has no segments from another moment, so its manifest only has to confirm a checkpoint, or to
             // replace the start file.
             let is_current = own.as_ref().is_ok_and(|&own| checkpointed <= own);
-            if is_current && !is_damaged && !may_be_lost && !self.is_closed()? {
+            if is_current && !is_damaged && !may_be_outdated && !self.is_closed()? {
                 return Ok(checkpointed);
             }
 
@@ -284,11 +291,18 @@ impl Partition {
         (start, warning, final_claim)
     }
 
+    /// Notes a stored log `start`, and returns the highest one so far. A lower one is from a lost file or an older copy.
+    fn note_start(&self, start: Option<Offset>) -> Option<Offset> {
+        let mut highest = self.cache.highest_start.lock();
+        *highest = start.max(*highest);
+        *highest
+    }
+
     /// Reads the log start offset from the data directory. Sets `final_claim` even if the checkpoint is invalid.
     fn claimed_start(&self, final_claim: &mut Option<Arc<PartitionClaim>>) -> Result<ClaimedStart, Error> {
         let Some((snapshot, id)) = self.snapshot()? else { return Ok(ClaimedStart::default()) };
         let claim = locate(&self.dir).and(snapshot.claim(id));
-        *final_claim = claim.and(snapshot.final_claim(id)).cloned().map(Arc::new);
+        *final_claim = claim.and_then(|_| snapshot.final_claim(id)).map(Arc::new);
 
         let checkpointed = snapshot.checkpoint(LOG_STARTS)?.get(id).copied().unwrap_or_default();
         let losses = snapshot.accepted_losses(id);
@@ -302,10 +316,10 @@ impl Partition {
         let (parent, _) = self.parent.as_ref()?;
         let mut stamps = settled_stamps(backend, parent, &[CleanShutdown::FILE_NAME, LOG_STARTS])?;
         stamps.push(Stamp::settled(backend, &self.dir)?);
-        stamps.push(Stamp::settled(backend, &self.dir.join(LEADER_EPOCHS))?);
+        stamps.extend(settled_stamps(backend, &self.dir, &[LEADER_EPOCHS, LOG_START])?);
 
         // A writer changes the manifest with each commit. It also records a new start in the folder or the journal.
-        if self.is_closed().ok()? || !backend.names().is_locked(&parent.join(".lock")) {
+        if self.is_closed().ok()? || !dir_lock::is_locked(backend.names(), parent) {
             stamps.extend(settled_stamps(backend, parent, &[TOPIC_CHANGES, MANIFEST])?);
         }
         Some(stamps)
@@ -334,8 +348,9 @@ impl Partition {
         self.losses = snapshot.partition_losses(&*self.backend, &id).map_err(ReadError::Log)?;
         self.durable_end = snapshot.durable_end(&id);
         self.journal_mark = snapshot.stored.manifest.journal;
-        if snapshot.claimed_start(&id).map_err(ReadError::Log)? > Offset::ZERO {
-            *self.cache.has_seen_start.lock() = true;
+        let claimed_start = snapshot.claimed_start(&id).map_err(ReadError::Log)?;
+        if claimed_start > Offset::ZERO {
+            self.note_start(Some(claimed_start));
         }
         Ok(snapshot)
     }

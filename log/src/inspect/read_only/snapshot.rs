@@ -6,11 +6,12 @@
 //! **The rule for change.** A writer can change the files at any time, so a finding counts only if its files had the same
 //! [`Stamp`] before and after the check. Otherwise the partition is loaded again, and finally reported as unchecked.
 
+pub(crate) mod copied;
 mod files;
 mod rules;
 mod stamp;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,6 @@ use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use self::files::Files;
 pub(crate) use self::rules::log_start;
-pub use self::rules::take_left_over;
 pub use self::stamp::FolderStamps;
 pub use self::stamp::Stamp;
 use crate::error::Result;
@@ -50,6 +50,8 @@ pub struct DirSnapshot {
     state: DirState,
     /// Whether claims come from Kafka's checkpoints if the manifest has no seal.
     infers: bool,
+    /// The names of the folders that are [left over](copied).
+    left_over_folders: Arc<BTreeSet<String>>,
 }
 
 /// The state in which the last writer has left a directory.
@@ -62,7 +64,7 @@ pub enum DirState {
     Closed,
     /// It is a copy of a store that was open, so its files may be from different moments.
     CopyOfOpen,
-    /// A closed store was copied over such a copy, which may have left files behind.
+    /// A closed store was copied over such a copy, or over a crashed store, which has left files behind.
     CopyOverOpen,
 }
 
@@ -86,7 +88,7 @@ pub enum FolderState {
     Present,
     /// The manifest lists it, and it is missing.
     Lost,
-    /// Its topic has been deleted, and the next open removes what remains.
+    /// Its topic has been deleted or is from another moment, and the next open removes or renames what remains.
     Deleted,
 }
 
@@ -133,7 +135,7 @@ impl DirSnapshot {
     pub fn read(backend: &dyn Backend, root: &Path) -> Result<DirSnapshot> {
         let mut files = Files { root: root.to_owned(), ..Files::default() };
         files.refresh(backend)?;
-        rules::reconcile(files)
+        rules::reconcile(files)?.with_left_over_folders(backend)
     }
 
     /// Returns the current state of the same directory, with the same kind of claims.
@@ -144,7 +146,7 @@ impl DirSnapshot {
             return Ok(DirSnapshot { files: Arc::new(files), ..self.clone() });
         }
 
-        let snapshot = rules::reconcile(files)?;
+        let snapshot = rules::reconcile(files)?.with_left_over_folders(backend)?;
         if self.infers { snapshot.assume_store(backend) } else { Ok(snapshot) }
     }
 
@@ -282,11 +284,6 @@ impl DirSnapshot {
 
     pub fn claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
         self.stored.manifest.partitions.get(partition)
-    }
-
-    /// Returns the claim about a partition if it lists all of its segments, as it does after a clean shutdown.
-    pub fn final_claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
-        self.claim(partition).filter(|_| self.is_closed() && self.stored.is_sealed)
     }
 
     /// Returns the offset that `partition` has durably reached.

@@ -10,6 +10,7 @@ use super::cursor::Cursor;
 use super::event::{ReadError, Result};
 use super::journal::check_needed_frame;
 use super::layout::{Layout, SegmentFile};
+use super::left_over::take_left_over;
 use super::partition::Partition;
 use super::{hints, search};
 
@@ -42,7 +43,8 @@ impl Survey {
         let partition = Partition::with_pending(dir, backend)?.checked()?;
         let polled = partition.poll_journal()?;
         let (start, _, final_claim) = partition.stored_start();
-        super::snapshot::take_left_over(final_claim.as_deref(), &mut files);
+        take_left_over(&*partition.backend, dir, final_claim.as_deref(), &mut files)
+            .map_err(ReadError::Log)?;
 
         let listing =
             files.into_iter().filter_map(|file| Some((file.name.into_string().ok()?, file.len))).collect();

@@ -33,6 +33,7 @@ use super::file::{BufferedFile, Result};
 use super::remains::find_pattern;
 use super::scanner::Scanner;
 use super::snapshot::DirSnapshot;
+use crate::files::dir_lock;
 use crate::files::state::Checkpoint;
 use crate::inspect::read_only::remains::Pattern;
 use crate::kafka::topic_name::parse_dir_name;
@@ -87,7 +88,7 @@ fn folder_writer(backend: &dyn Backend, segment: &BufferedFile, offset: Offset) 
 
         let name = folder.file_name().and_then(|name| parse_dir_name(name.to_str()?).ok());
         let Some((root, (partition, _))) = folder.parent().zip(name) else { continue };
-        if names.is_locked(&root.join(".lock")) {
+        if dir_lock::is_locked(names, root) {
             let snapshot = DirSnapshot::load(backend, root).ok()?;
             // A store of an earlier release does not lock its segments, whatever its backend.
             if snapshot.stored.is_sealed {

@@ -4,7 +4,7 @@
 //! broker epoch, or an internal topic written by a broker. The metadata log counts only if its cluster and topic ids match.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{TopicPartition, Uuid};
@@ -23,7 +23,10 @@ use crate::files::config::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig};
 use crate::files::config::saved_change::SavedChange;
 use crate::files::config::topic_changes::{ChangeLog, REWRITE_MAX};
 use crate::files::config::topics_file::{TOPICS, Topic, Topics};
-use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name};
+use crate::kafka::topic_name::{
+    CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name, standalone_partition,
+};
+use crate::own_files::STATE;
 
 /// The topic configuration of a data directory, merged from the sources listed in [`ConfigOrigin`].
 ///
@@ -147,7 +150,17 @@ impl ConfigResolver {
             untracked_topics: BTreeSet::new(),
             seemingly_tiered: BTreeSet::new(),
         };
-        for entry in backend.names().list_names(dir)?.into_iter().filter(|entry| entry.kind == Kind::Dir) {
+        let entries = backend.names().list_names(dir)?;
+        if entries.iter().any(|entry| entry.name == STATE) {
+            // The tool treats the folder of a standalone log as the directory of that log alone.
+            let name = dir.file_name().unwrap_or_default();
+            let named = parse_dir_name(&name.to_string_lossy()).map(|(partition, _)| partition);
+            let partition = named.unwrap_or_else(|_| standalone_partition(name));
+            resolver.read_folder_settings(backend, dir, &partition);
+            resolver.set_folder_id(&partition, None);
+        }
+
+        for entry in entries.into_iter().filter(|entry| entry.kind == Kind::Dir) {
             let Some(Ok((partition, DirKind::Current))) = entry.name.to_str().map(parse_dir_name) else {
                 continue;
             };
@@ -155,7 +168,14 @@ impl ConfigResolver {
                 continue;
             }
 
+            // A standalone log such as `shard-01` is not the partition `shard-1`.
             let folder = dir.join(&entry.name);
+            if entry.name != *partition.to_string()
+                && matches!(backend.names().stat(&folder.join(STATE)), Ok(Some(_)))
+            {
+                continue;
+            }
+
             let known = known_id(&partition).filter(|&id| resolver.listed_id(&partition.topic) == Some(id));
             if known.is_none() || resolver.saved.has_folder_settings {
                 resolver.read_folder_settings(backend, &folder, &partition);
@@ -231,25 +251,29 @@ impl ConfigResolver {
                 .remote_storage_enable)
     }
 
-    /// Returns the configuration of a log that is opened without its data directory.
+    /// Returns the configuration of a log that is opened by itself. `root` is its data directory, if it has one.
     ///
     /// The keys that `config` sets take precedence over those of the directory and of the log's folder.
     pub(crate) fn for_single_log(
         backend: &dyn Backend,
         folder: &Path,
+        root: Option<&Path>,
         partition: &TopicPartition,
         config: &LogConfig,
     ) -> Result<SingleLog> {
         let dir = data_dir(folder);
-        let is_brokers = has_broker_files(backend, dir)?;
+        let is_brokers = root.is_some() && has_broker_files(backend, dir)?;
         let settings = if is_brokers { None } else { Some(FolderSettings::load(backend, folder, config)?) };
         let own = settings.as_ref().map(FolderSettings::current).cloned().unwrap_or_default();
 
-        let mut managed = is_brokers;
-        for path in [folder.join(PartitionMetadata::FILE_NAME), dir.join(TOPICS), dir.join(CONFIG_FILE)] {
-            managed |= backend.names().stat(&path)?.is_some();
-        }
-        if !managed {
+        // A broker's folder has unknown settings, also after it was copied out of its directory.
+        let has = |path: PathBuf| backend.names().stat(&path).map(|stat| stat.is_some());
+        let has_id =
+            folder.ends_with(partition.to_string()) && has(folder.join(PartitionMetadata::FILE_NAME))?;
+        let is_managed = is_brokers
+            || has_id
+            || (root.is_some() && (has(dir.join(TOPICS))? || has(dir.join(CONFIG_FILE))?));
+        if !is_managed {
             let config = config.clone().with_pairs(pairs(&own))?;
             return Ok(SingleLog { config, settings });
         }

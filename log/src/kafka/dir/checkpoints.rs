@@ -146,6 +146,10 @@ impl DirInner {
         let mut files = self.checkpoints.lock();
         let mut now = self.marks.lock().clone();
         for (partition, log) in self.open_logs() {
+            // A standalone log has its own offsets, and an entry would make it a partition.
+            if self.standalone.contains(&partition.to_string()) {
+                continue;
+            }
             // Kafka stores the base of the first segment only for a tiered log. After a failure, it is stored all the same.
             if !self.is_embedded() && which.contains(&LOG_STARTS) {
                 self.background_errors.note("sync-removed-segments", log.inner.sync_removal());
@@ -204,11 +208,13 @@ impl DirInner {
     }
 
     /// Calls [`drop_stale_offsets`](Self::drop_stale_offsets) for partitions that are about to be registered. Readers take
-    /// a registered partition with offsets and no folder for a lost one.
+    /// a registered partition with offsets and no folder for a lost one. Fails if a standalone log has one of their paths.
     pub(super) fn drop_stale_offsets_of(&self, topic: &str, partitions: Range<i32>) -> Result<()> {
         if partitions.is_empty() {
             return Ok(());
         }
+        self.standalone.check_free(&self.path, topic, partitions.start.into()..partitions.end.into())?;
+
         let range = TopicPartition::new(topic, partitions.start)..TopicPartition::new(topic, partitions.end);
         let stale: BTreeSet<_> = self
             .checkpoints

@@ -122,6 +122,11 @@ impl Log {
         self.inner.shared.as_ref().map(|shared| &shared.anchor)
     }
 
+    /// Returns the directory of the log's `cleaner-offset-checkpoint`: its data directory, or else its own folder.
+    pub fn checkpoint_dir(&self) -> &Path {
+        self.inner.checkpoint_dir()
+    }
+
     /// Returns the timestamp of the first batch in the active segment, which compaction cannot reach until the
     /// log rolls. Returns `None` if the segment is empty.
     ///

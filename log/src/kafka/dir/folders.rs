@@ -10,9 +10,10 @@ use kseg_io_backends::{Entry, IoError, Kind, wait_all};
 use tracing::info;
 
 use super::remove_in_place::move_partition_folder;
-use super::{DirInner, LOCK, LogDir};
+use super::{DirInner, LogDir};
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
+use crate::files::dir_lock::LOCK;
 use crate::files::offset_checkpoint::{CHECKPOINTS, OffsetCheckpoint};
 use crate::kafka::topic_name::{
     CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name,
@@ -60,17 +61,28 @@ impl DirInner {
 
     /// Lists the partition directories that have canonical names.
     pub(crate) fn folders(&self) -> Result<Vec<(String, TopicPartition, DirKind)>> {
-        Ok(canonical_folders(&self.options.backend.names().list_names(&self.path)?))
+        Ok(self.canonical_folders(&self.options.backend.names().list_names(&self.path)?))
+    }
+
+    /// Returns the partition directories among `entries` that have canonical names.
+    pub(super) fn canonical_folders(&self, entries: &[Entry]) -> Vec<(String, TopicPartition, DirKind)> {
+        all_folders(entries)
+            .filter(|(name, partition, kind)| {
+                has_canonical_name(name, partition, *kind) && !self.standalone.hides(name)
+            })
+            .collect()
     }
 
     /// Renames directories such as `t-007` or `t-+7`, which Kafka accepts, to `t-7`, unless that name is
-    /// taken. Updates the directory's `entries`.
+    /// taken or they are standalone logs. Updates the directory's `entries`.
     pub(super) fn normalize_folder_names(&self, entries: &mut Vec<Entry>) -> Result<()> {
         let names = self.options.backend.names();
         let mut renamed = false;
         for (name, partition, kind) in all_folders(entries) {
             let folder = self.folder(&partition);
-            if !has_canonical_name(&name, &partition, kind) && names.stat(&folder)?.is_none() {
+            let is_misnamed =
+                !has_canonical_name(&name, &partition, kind) && !self.standalone.contains(&name);
+            if is_misnamed && names.stat(&folder)?.is_none() {
                 move_partition_folder(&*self.options.backend, &self.path.join(&name), &folder)?;
                 info!(dir = %self.path.display(), name, to = %partition, "renamed partition directory to its canonical name");
                 renamed = true;
@@ -219,13 +231,6 @@ fn all_folders(entries: &[Entry]) -> impl Iterator<Item = (String, TopicPartitio
         let (partition, kind) = parse_dir_name(name).ok()?;
         check_topic_name(&partition.topic).is_ok().then(|| (name.to_owned(), partition, kind))
     })
-}
-
-/// Returns the partition directories among `entries` that have canonical names.
-pub(super) fn canonical_folders(entries: &[Entry]) -> Vec<(String, TopicPartition, DirKind)> {
-    all_folders(entries)
-        .filter(|(name, partition, kind)| has_canonical_name(name, partition, *kind))
-        .collect()
 }
 
 /// Rejects invalid topic names and negative partition numbers before they are used in a path.

@@ -222,6 +222,9 @@ impl DirInner {
         partition: &TopicPartition,
         f: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
+        let index = i64::from(partition.partition);
+        self.standalone.check_free(&self.path, &partition.topic, index..index + 1)?;
+
         loop {
             let turn = self.partition_lock(partition);
             let _held = turn.lock();

@@ -7,6 +7,8 @@
 //! | A `…-delete` directory | Deleted after `file.delete.delay.ms` |
 //! | A `kseg-removing-…` file | The directory that it names is deleted, unless it now has another topic ID. This happens even if startup is then rejected |
 //! | A `…-future` directory | Left for a broker to resume. kseg deletes it when the partition is deleted or moved again; a move starts a new copy |
+//! | A [standalone log](super::standalone) with a partition's name | Left alone and reported. A new data directory is refused |
+//! | The files of [another moment](crate::inspect::read_only::left_over), after a copy over the directory | Renamed and reported |
 //! | A non-canonical partition number (`t-007`, `t-+7`) | Renamed to `t-7`. If that name exists, it is left in place and reported |
 //! | A partition is in two data directories, and one copy contains all records of the other | The redundant copy is renamed to `…-delete` |
 //! | A partition is in two data directories, with diverging records or different topic IDs | The partition cannot be opened until you remove one copy or delete the partition. Other partitions open normally |
@@ -45,15 +47,17 @@ use std::sync::Arc;
 use kseg_format::TopicPartition;
 use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
 use kseg_io_backends::internal::DirAnchor;
-use kseg_io_backends::{Backend, Held, IoError, Kind, Namespace};
+use kseg_io_backends::{Backend, Entry, Held, IoError, Kind, Namespace};
 use tracing::{info, warn};
 
 use super::checkpoints::Checkpoints;
-use super::folders::{canonical_folders, has_partitions, unknown_names};
+use super::folders::{has_partitions, unknown_names};
 use super::remove_in_place::{finish_removals, markers};
-use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions};
+use super::standalone::StandaloneLogs;
+use super::{DirContents, DirInner, LogDir, LogDirOptions};
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
+use crate::files::dir_lock;
 use crate::inspect::read_only::remains::Inspector;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::ConfigResolver;
@@ -61,14 +65,15 @@ use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::dir_shared::settings::{DirSettings, Phase};
 use crate::kafka::topic_name::DirKind;
+use crate::own_files::CONFIG;
 use crate::runtime::active_calls::ActiveCalls;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::removals::Removals;
 use crate::runtime::scheduler::DiskScheduler;
 use crate::sync::{AtomicBool, AtomicU64, Mutex};
 
-/// A function that takes the lock file at a path.
-type Lock<'a> = dyn Fn(&dyn Namespace, &Path) -> Result<Box<dyn Held>, IoError> + 'a;
+/// A function that locks the data directory at a path.
+type Lock = fn(&dyn Namespace, &Path) -> Result<Box<dyn Held>, IoError>;
 
 /// The choices of an open that are not among its options.
 #[derive(Clone, Copy)]
@@ -76,12 +81,18 @@ pub(crate) struct Opening {
     pub(crate) recovery: RecoveryMode,
     /// Whether a directory that is not a broker's gets a manifest of its topics and segments.
     pub(crate) keeps_manifest: bool,
+    /// Whether standalone logs with the names of partitions can be opened, as the tool does on request.
+    pub(crate) visits_standalone_logs: bool,
 }
 
 impl Opening {
     /// Returns the choices for `mode`, and completes the `options`.
     pub(crate) fn new(mode: Mode, options: &mut LogDirOptions) -> Opening {
-        Opening { recovery: options.resolve(mode), keeps_manifest: mode.is_only_copy() }
+        Opening {
+            recovery: options.resolve(mode),
+            keeps_manifest: mode.is_only_copy(),
+            visits_standalone_logs: false,
+        }
     }
 }
 
@@ -122,39 +133,38 @@ impl LogDir {
         }
 
         let opening = Opening::new(mode, &mut options);
-        LogDir::prepare_with(path, options, opening, &|names, file| names.lock(file))
+        LogDir::prepare_with(path, options, opening, dir_lock::lock)
     }
 
-    /// Works like [`prepare`](Self::prepare), and calls `lock` to lock the directory's lock file.
+    /// Works like [`prepare`](Self::prepare), and calls `lock` to lock the directory.
     pub(crate) fn prepare_with(
         path: &Path,
         mut options: LogDirOptions,
         opening: Opening,
-        lock: &Lock<'_>,
+        lock: Lock,
     ) -> Result<LockedDir> {
         options.config.validate()?;
         check_or_create(&*options.backend, path)?;
 
-        let lock_path = path.join(LOCK);
-        let locked = DirAnchor::lock(&options.backend, path, |names| lock(names, &lock_path));
-        let (anchor, lock) = locked.map_err(|e| match e.kind() {
-            std::io::ErrorKind::WouldBlock => Error::Locked { path: lock_path.clone() },
-            _ => Error::Io(e),
-        })?;
+        let locked = DirAnchor::lock(&options.backend, path, |names| lock(names, path));
+        let (anchor, lock) = locked.map_err(Error::of_lock)?;
         options.backend = anchor.wrap(options.backend);
         options.scheduler = DiskScheduler::wrap(options.scheduler, &anchor);
         let removals = Removals::new(&options.backend, &options.scheduler, path, &anchor);
         options.backend = removals.relieve(options.backend);
         let names = options.backend.names();
         let mut snapshot = DirSnapshot::read(&*options.backend, path)?;
+        snapshot.check_not_journaled()?;
         let entries = snapshot.entries()?;
         let unfinished_removals = finish_removals(names, path, entries)?;
         if markers(entries).next().is_some() {
             snapshot = DirSnapshot::read(&*options.backend, path)?;
         }
-        if hooks::set_aside_left_over(&*options.backend, &snapshot)? {
+        let left_over = hooks::set_aside_if_copied(&*options.backend, &snapshot)?;
+        if !left_over.is_empty() {
             snapshot = DirSnapshot::read(&*options.backend, path)?;
         }
+        let standalone = StandaloneLogs::find(&*options.backend, &snapshot, opening.visits_standalone_logs)?;
         let marker = snapshot.marker().map(<[u8]>::to_vec);
         let clean = marker.is_some() || !has_partitions(snapshot.entries()?);
         if marker.is_none() {
@@ -165,13 +175,16 @@ impl LogDir {
 
         let store = hooks::StoreFiles::read(&*options.backend, path, snapshot, opening)?;
         let known_id = |partition: &TopicPartition| store.known_id(partition);
-        let config = ConfigResolver::with_known_ids(
+        let mut config = ConfigResolver::with_known_ids(
             &*options.backend,
             path,
             &options.sources,
             &options.config,
             known_id,
         )?;
+        for partition in standalone.hidden_partitions() {
+            config.remove_folder(&partition);
+        }
 
         let background_errors = BackgroundErrors::new(options.clock.clone());
         let inspector = Inspector::new(options.backend.clone(), path);
@@ -200,13 +213,29 @@ impl LogDir {
             futures: Mutex::new(BTreeMap::new()),
             opening: Mutex::new(BTreeMap::new()),
             unknown: Vec::new(),
+            standalone,
             options,
             duplicates: Mutex::new(BTreeMap::new()),
             unfinished_removals: Mutex::new(unfinished_removals),
             lock: Mutex::new(Some(Arc::new(lock))),
             checkpoints: Mutex::new(checkpoints),
         };
+        hooks::after_setting_aside(&dir, &left_over);
         Ok(LockedDir(dir))
+    }
+}
+
+impl DirInner {
+    /// Writes `kseg-config.json` even without settings, so that a copy of the directory replaces any later settings.
+    fn ensure_config_file(&self, entries: &[Entry]) -> Result<()> {
+        let is_listed = entries.iter().any(|entry| entry.name == CONFIG);
+        if is_listed
+            || !self.is_embedded()
+            || self.options.backend.names().stat(&self.path.join(CONFIG))?.is_some()
+        {
+            return Ok(());
+        }
+        self.config.lock().saved.write(&*self.options.backend, &self.path)
     }
 }
 
@@ -253,6 +282,15 @@ impl LockedDir {
         &self.0.config
     }
 
+    /// Fails if a standalone log with a partition's name is open. From now on, the directory's lock excludes it.
+    pub(crate) fn check_standalone_logs_are_closed(&self) -> Result<()> {
+        let dir = &self.0;
+        for name in dir.standalone.names() {
+            drop(dir.options.backend.names().lock_dir(&dir.path.join(name)).map_err(Error::of_lock)?);
+        }
+        Ok(())
+    }
+
     /// Finishes opening: removes the clean shutdown marker, replays the journal and resumes pending deletions.
     pub(crate) fn begin(self) -> Result<LogDir> {
         self.begin_with(None)
@@ -275,7 +313,10 @@ impl LockedDir {
         }
         dir.merge_topic_changes()?;
         if !is_broker_dir {
-            match dir.save_config(ConfigResolver::save_defaults) {
+            match dir
+                .save_config(ConfigResolver::save_defaults)
+                .and_then(|()| dir.ensure_config_file(&entries))
+            {
                 // The defaults apply all the same, and a lower retention may be the way to free space.
                 Err(error) if error.is_disk_full() => {
                     dir.warn(format!("the default settings are not saved: {error}"))
@@ -284,7 +325,8 @@ impl LockedDir {
             }
         }
         dir.unknown = unknown_names(&entries);
-        let folders = canonical_folders(&entries);
+        dir.unknown.extend(dir.standalone.hidden_partitions().map(|partition| partition.to_string()));
+        let folders = dir.canonical_folders(&entries);
         drop(entries);
         dir.found_futures = folders.iter().any(|(.., kind)| *kind == DirKind::Future);
         if dir.is_embedded() {

@@ -12,10 +12,11 @@ use kseg_format::metadata_files::CleanShutdown;
 use kseg_io_backends::{Kind, wait_all};
 use tracing::warn;
 
-use super::{DirInner, LOCK, LogDir};
+use super::{DirInner, LogDir};
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::files::config::hidden_encodings::{claim_broker_epoch, marker_bytes};
+use crate::files::dir_lock::LOCK;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
 use crate::kafka::partition::producer_tracking::discard_unsaved;

@@ -121,15 +121,19 @@ impl DirHealth {
         all.push(readers);
     }
 
-    /// Wakes all readers, from a new thread if possible, because the caller may hold a writer lock.
     fn wake_readers(&self) {
-        let wakers: Vec<_> =
+        let wakers =
             self.waiters.lock().iter().filter_map(Weak::upgrade).flat_map(|log| log.take_all()).collect();
-        if !wakers.is_empty() {
-            let wake = move || wakers.into_iter().for_each(Waker::wake);
-            if spawn_job("kseg-offline", wake.clone()).is_err() {
-                wake();
-            }
+        wake_elsewhere(wakers);
+    }
+}
+
+/// Wakes the readers of a failed log, from a new thread if possible, because the caller may hold a writer lock.
+pub(crate) fn wake_elsewhere(wakers: Vec<Waker>) {
+    if !wakers.is_empty() {
+        let wake = move || wakers.into_iter().for_each(Waker::wake);
+        if spawn_job("kseg-offline", wake.clone()).is_err() {
+            wake();
         }
     }
 }

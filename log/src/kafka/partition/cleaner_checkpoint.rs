@@ -1,4 +1,4 @@
-//! A log's own entries in Kafka's checkpoints next to its folder.
+//! A log's own entries in Kafka's checkpoints. A log outside a data directory has only that of the cleaner, in its own folder.
 //!
 //! The one in `cleaner-offset-checkpoint` explains gaps to readers. A Kafka broker and the tool trust all of them, so a truncation
 //! must lower them.
@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use kseg_format::Offset;
-use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, RECOVERY_POINTS};
+use kseg_format::checkpoint::checkpoint_files::{
+    CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS,
+};
 use kseg_format::checkpoint::print_offsets;
 
 use crate::error::Result;
@@ -39,6 +41,11 @@ pub fn with_cleaner_checkpoint<T>(dir: &Path, change: impl FnOnce() -> T) -> T {
 }
 
 impl Inner {
+    /// Returns the directory whose checkpoints have the log's entries.
+    pub(crate) fn checkpoint_dir(&self) -> &Path {
+        self.data_dir.as_deref().unwrap_or(&self.dir)
+    }
+
     /// Replaces the log's entry with the result of `change`, if that is another offset.
     pub(super) fn change_parent_checkpoint(
         &self,
@@ -46,9 +53,10 @@ impl Inner {
         change: impl FnOnce(Option<Offset>) -> Option<Offset>,
     ) -> Result<()> {
         // The entry does not belong to a future or stray copy of the partition.
-        let is_current = self.dir.ends_with(self.partition.to_string());
-        let (true, Some(parent)) = (is_current, self.dir.parent()) else { return Ok(()) };
-        let names = self.backend.names();
+        if self.data_dir.is_some() && !self.dir.ends_with(self.partition.to_string()) {
+            return Ok(());
+        }
+        let (names, parent) = (self.backend.names(), self.checkpoint_dir());
 
         with_cleaner_checkpoint(parent, || {
             let mut file = OffsetCheckpoint::new(parent.join(name));
@@ -58,7 +66,7 @@ impl Inner {
 
             offsets.insert(self.partition.clone(), offset);
             let entries = offsets.iter().map(|(partition, &offset)| (partition, offset));
-            if self.shared.is_some() || file.damage().is_some() {
+            if self.shared.is_some() || self.data_dir.is_none() || file.damage().is_some() {
                 return file.write(names, entries);
             }
 
@@ -66,16 +74,16 @@ impl Inner {
             let temporary = file.path().with_extension(format!("{:08x}.tmp", self.name_checksum()));
             names.write(&temporary, &print_offsets(entries), true)?;
             names.rename(&temporary, file.path())?;
-            Ok(names.sync_dir(if parent.as_os_str().is_empty() { Path::new(".") } else { parent })?)
+            Ok(names.sync_dir(parent)?)
         })
     }
 
     /// Lowers the entries that a data directory has left for a log that is now standalone, and is being truncated to `end`.
     pub(super) fn lower_parent_checkpoints(&self, end: Offset) -> Result<()> {
-        if self.shared.is_some() || self.checkpoint.is_none() {
+        if self.shared.is_some() || self.checkpoint.is_none() || self.data_dir.is_none() {
             return Ok(());
         }
-        for name in [RECOVERY_POINTS, HIGH_WATERMARKS] {
+        for name in [RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS] {
             self.change_parent_checkpoint(name, |stored| stored.min(Some(end)))?;
         }
         Ok(())

@@ -78,7 +78,7 @@ impl Log {
             first = first.and(self.inner.need_snapshot_at(writer, self.inner.replay_start(&offsets)));
             first = first.and(self.inner.settle_swap());
             first = first.and(self.inner.write_new_epochs());
-            first = first.and(self.save_settings());
+            first = first.and(self.save_settings_for_close());
             // The flush after a roll or a recovery may not have run yet.
             let (segments, durable) = (self.inner.segments(), self.inner.marks().durable);
             if let Some(active) = segments.active().map(|s| s.base_offset()).filter(|&base| base >= durable) {

@@ -1,18 +1,26 @@
 //! The flag that makes a log read-only after an error.
 
+use std::sync::Arc;
 use std::{fmt, mem};
 
+use crate::kafka::dir_shared::health::{WaitingReaders, wake_elsewhere};
+use crate::kafka::partition::waiters::Waiters;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 
 /// A permanent flag, set by the first failed sync or partially applied change.
-#[derive(Default)]
 pub(crate) struct Fence {
     /// Set after `cause` is stored.
     set: AtomicBool,
     cause: Mutex<String>,
+    /// The readers that would otherwise wait for records that cannot come.
+    waiters: Arc<Waiters>,
 }
 
 impl Fence {
+    pub(crate) fn new(waiters: Arc<Waiters>) -> Fence {
+        Fence { set: AtomicBool::new(false), cause: Mutex::default(), waiters }
+    }
+
     #[inline]
     pub(crate) fn is_set(&self) -> bool {
         // Pairs with the Release in `set`, which publishes the cause.
@@ -26,6 +34,8 @@ impl Fence {
         if !self.set.load(Ordering::Relaxed) {
             *first = cause.to_string();
             self.set.store(true, Ordering::Release);
+            drop(first);
+            wake_elsewhere(self.waiters.take_all());
         }
     }
 
@@ -58,7 +68,7 @@ mod tests {
 
     #[test]
     fn fence_keeps_the_first_cause() {
-        let fence = Fence::default();
+        let fence = Fence::new(Waiters::new(None));
         assert!(!fence.is_set());
         fence.set(&"one");
         fence.set(&"two");

@@ -133,6 +133,9 @@ impl Inner {
         self.sync_dir_changes()?;
         self.flush_new_epochs()?;
         self.check_files_from(writer.as_deref(), begun.durable)?;
+        if reached > begun.durable {
+            self.withdraw_close()?;
+        }
 
         hooks::after_flush(self, reached, &begun);
         self.checkpoint_flushed(reached, &begun);

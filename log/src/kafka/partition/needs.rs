@@ -12,7 +12,7 @@ use kseg_io_backends::internal::{SlotFile, Slots};
 
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::mode::Mode;
-use crate::kafka::partition::producer_tracking::Snapshots;
+use crate::kafka::partition::snapshot_files::Snapshots;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::kafka::producer::SnapshotStore;
 use crate::own_files::NEEDS;

@@ -7,7 +7,7 @@
 //! # Detecting a clean shutdown
 //!
 //! A `LogDir` uses the `.kafka_cleanshutdown` marker. A standalone log uses its `kseg-state` file, provided that the last segment still has
-//! the recorded size. Without that file, it recovers from the recovery point in the parent directory's checkpoint. Without either, it checks
+//! the recorded size. Without that file, it recovers from the recovery point in its data directory's checkpoint. Without either, it checks
 //! all segments, or only the last one if a producer snapshot within that segment shows that the log was closed before.
 //!
 //! # After a clean shutdown
@@ -61,8 +61,10 @@ use crate::embedded::hooks;
 use crate::error::{Error, Result, refuse_newer};
 use crate::extensible::Extensible;
 use crate::files::config::folder_settings::FolderSettings;
+use crate::files::dir_lock::LOCK;
 use crate::files::start_file::StartFile;
 use crate::files::state::Checkpoint;
+use crate::inspect::read_only::lone::{data_dir_of, named_path, parent_of};
 use crate::kafka::config::{ConfigResolver, LogConfig};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
@@ -82,7 +84,7 @@ use crate::kafka::partition::versioned::Versioned;
 use crate::kafka::partition::waiters::Waiters;
 use crate::kafka::partition::{DirLock, FolderLock, Inner, Log, Writer, batch_size_max};
 use crate::kafka::producer::ProducerState;
-use crate::kafka::topic_name::DirKind;
+use crate::kafka::topic_name::{DirKind, parse_dir_name};
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::clock::{Clock, SystemClock};
 use crate::runtime::removals::Removals;
@@ -95,9 +97,6 @@ use self::identity::identify;
 pub use self::replacements::finish_folder;
 use self::replacements::{Folder, SegmentFile};
 pub use self::report::LoadReport;
-
-/// The lock file of a data directory.
-const DIR_LOCK: &str = ".lock";
 
 /// Options for opening a log.
 #[derive(Clone, Debug)]
@@ -189,9 +188,9 @@ impl Log {
     /// As in Kafka, recovery truncates the log at any damage, reads skip a lost segment, and only the caller moves the high
     /// watermark. For the only copy of the records, use [`open`](Log::open).
     ///
-    /// The log excludes other writers until it is closed or dropped: another `Log` on the same folder, and a
-    /// [`LogDir`](crate::LogDir) or broker on its parent, in any process. If another folder
-    /// later takes the path, its files are not accessed: see [`DirAnchor`].
+    /// The log excludes other writers of its folder, in any process, until it is closed or dropped. If the folder is a partition
+    /// of a data directory, that includes a [`LogDir`](crate::LogDir) or broker. Otherwise the log does not use the parent. If
+    /// another folder later takes the path, its files are not accessed: see [`DirAnchor`].
     ///
     /// The log start offset is stored whenever the caller raises it. The recovery point and high watermark are stored at each
     /// roll and on close. [`load_report`](Log::load_report) lists what recovery changed, and the records above the high watermark.
@@ -252,26 +251,42 @@ impl Log {
         shared: Option<Arc<DirShared>>,
     ) -> Result<Log> {
         options.config.validate_if_tiered(options.config.remote_storage_enable)?;
+        let named = if owner == Owner::DataDir { dir.into() } else { named_path(&*options.backend, dir) };
+        let dir = &*named;
         let (partition, kind) = identify(&*options.backend, dir, owner, mode.role)?;
 
         let claim = claim_folder(&*options.backend, dir)?;
-        let (lock, removals) = match &shared {
-            Some(shared) => (lock, Arc::clone(&shared.removals)),
-            None => lock_parent(dir, &mut options).map(|(lock, removals)| (Some(lock), removals))?,
-        };
-        prepare_folder(&*options.backend, dir, owner)?;
-        let takeover = match dir.parent().filter(|_| owner == Owner::Log && mode.protect_durable) {
-            Some(parent) => hooks::Takeover::begin(&*options.backend, parent, &partition)?,
-            None => None,
+        let FolderAccess { lock, removals, data_dir } = match &shared {
+            Some(shared) => FolderAccess {
+                lock,
+                removals: Arc::clone(&shared.removals),
+                data_dir: Some(parent_of(dir).to_owned()),
+            },
+            None => lock_folder(dir, owner, &mut options)?,
         };
 
         let mut report = LoadReport::default();
-        let start_file = StartFile::read(&*options.backend, dir)?;
-        let is_start_unsynced = !options.clean && start_file.offset() > Some(options.log_start_offset);
-        options.log_start_offset = options.log_start_offset.max(start_file.offset().unwrap_or(Offset::ZERO));
+        let visited = if owner == Owner::DataDir { None } else { data_dir.as_deref() };
+        if let Some(root) = visited {
+            hooks::before_visit(&*options.backend, root, &mut report)?;
+        }
+        prepare_folder(&*options.backend, dir, owner)?;
+        let takeover = match visited {
+            Some(root) if owner == Owner::Log && mode.protect_durable => {
+                hooks::Takeover::begin(&*options.backend, root, &partition)?
+            }
+            _ => None,
+        };
+
+        let (claims_clean, given_start) = (options.clean, options.log_start_offset);
         let durable_end = takeover.as_ref().map_or(Offset::ZERO, |takeover| takeover.durable_end);
-        let (checkpoint, settings) =
-            apply_stored(dir, &partition, owner, durable_end, &mut options, &mut report)?;
+        let place = Place { dir, partition: &partition, data_dir: data_dir.as_deref() };
+        let StoredState { checkpoint, is_contiguous, settings } =
+            apply_stored(place, owner, durable_end, &mut options, &mut report)?;
+
+        let start_file = StartFile::read(&*options.backend, dir)?;
+        let is_start_unsynced = !claims_clean && start_file.offset() > Some(given_start);
+        options.log_start_offset = options.log_start_offset.max(start_file.offset().unwrap_or(Offset::ZERO));
         let is_damage = shared.as_ref().is_some_and(|dir| dir.settings.rules.invalid_epochs_are_damage);
         let epochs = read_epochs(&*options.backend, dir).map_err(|error| match error {
             Error::InvalidArgument { what } if is_damage => {
@@ -282,9 +297,9 @@ impl Log {
 
         let OpenOptions { clean, log_start_offset, recovery_point, producer_expiration_check_ms, .. } =
             options;
-        let start = LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint };
+        let start = LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint, is_contiguous };
         let observer = options.observer.take();
-        let folder = LockedFolder { partition, start_file, checkpoint, epochs, claim, lock };
+        let folder = LockedFolder { partition, data_dir, start_file, checkpoint, epochs, claim, lock };
         let inner = Inner::new(dir, folder, options, mode, shared, removals);
         let resumed_at = inner.load_segments(start, mode, observer, &mut report)?;
 
@@ -298,8 +313,9 @@ impl Log {
             inner.locate_start_or_report();
         }
         if owner == Owner::Log && inner.log_end() == Offset::ZERO {
-            // The entry of an earlier log of this name would explain this one's losses.
+            // The entries of an earlier log of this name would explain this one's losses, and hide its records.
             inner.reset_cleaner_checkpoint(Offset::ZERO);
+            inner.lower_parent_checkpoints(Offset::ZERO).inspect_err(|_| inner.abandon())?;
         }
         let marks = inner.marks();
         if owner == Owner::Log && !clean && mode.role == Mode::Replica {
@@ -355,31 +371,46 @@ fn claim_folder(backend: &dyn Backend, dir: &Path) -> Result<Box<dyn Held>> {
     })
 }
 
-/// Excludes other processes from a standalone log, and ties `options` to the folder that was locked. Also returns
-/// the queue for its deleted files.
-fn lock_parent(dir: &Path, options: &mut OpenOptions) -> Result<(DirLock, Arc<Removals>)> {
-    let locked = DirAnchor::lock(&options.backend, dir, |names| names.lock_subdir(dir, DIR_LOCK));
-    let (anchor, lock) = locked.map_err(|error| match error.kind() {
-        std::io::ErrorKind::WouldBlock => Error::Locked { path: error.path().to_path_buf() },
-        _ => Error::Io(error),
-    })?;
+/// The means by which a log accesses its folder.
+struct FolderAccess {
+    lock: Option<DirLock>,
+    /// The queue for its deleted files.
+    removals: Arc<Removals>,
+    /// The data directory of which the folder is a partition.
+    data_dir: Option<PathBuf>,
+}
+
+/// Excludes other processes from a log that no directory has opened, and ties `options` to the folder that was locked.
+fn lock_folder(dir: &Path, owner: Owner, options: &mut OpenOptions) -> Result<FolderAccess> {
+    // A caller that stores the offsets of partitions manages their parent as a broker does.
+    let is_partition = dir.file_name().is_some_and(|name| parse_dir_name(&name.to_string_lossy()).is_ok());
+    let mut data_dir = (owner != Owner::Log && is_partition).then(|| parent_of(dir).to_owned());
+
+    let locked = DirAnchor::lock(&options.backend, dir, |names| {
+        // A directory that is opened after the check finds this lock, and leaves the folder alone.
+        let own = names.lock_dir(dir)?;
+        if data_dir.is_none() {
+            data_dir = data_dir_of(&*options.backend, dir)?;
+        }
+        if data_dir.is_none() {
+            return Ok(own);
+        }
+
+        drop(own);
+        names.lock_subdir(dir, LOCK)
+    });
+    let (anchor, lock) = locked.map_err(Error::of_lock)?;
     options.backend = anchor.wrap(options.backend.clone());
     options.scheduler = DiskScheduler::wrap(options.scheduler.clone(), &anchor);
 
     let removals = Removals::new(&options.backend, &options.scheduler, dir, &anchor);
     options.backend = removals.relieve(options.backend.clone());
-    Ok((Arc::new(lock), removals))
+    Ok(FolderAccess { lock: Some(Arc::new(lock)), removals, data_dir })
 }
 
-/// Fails if the log needs a replay or a repair first. Makes the path of a new standalone log durable.
+/// Fails if the log needs a repair first. Makes the path of a new standalone log durable.
 fn prepare_folder(backend: &dyn Backend, dir: &Path, owner: Owner) -> Result<()> {
     let names = backend.names();
-    // Like the lock, the journal is next to the target of a symbolic link.
-    let target = (owner != Owner::DataDir && dir.is_symlink()).then(|| dir.canonicalize().ok()).flatten();
-    let parent = target.as_deref().unwrap_or(dir).parent().filter(|_| owner != Owner::DataDir);
-    if let Some(parent) = parent {
-        hooks::check_standalone(backend, parent)?;
-    }
     let marker = dir.join(own_files::REPAIR_UNFINISHED);
     if names.stat(&marker)?.is_some() {
         let cause = "a repair was interrupted; run `kseg repair --write` again".to_owned();
@@ -392,40 +423,66 @@ fn prepare_folder(backend: &dyn Backend, dir: &Path, owner: Owner) -> Result<()>
     Ok(())
 }
 
-/// Applies the stored settings and offsets to `options`. Returns the log's own checkpoint, and the
-/// settings that it must save.
+/// The location of a log.
+#[derive(Clone, Copy)]
+struct Place<'a> {
+    dir: &'a Path,
+    partition: &'a TopicPartition,
+    data_dir: Option<&'a Path>,
+}
+
+/// The state that a log has stored in its own folder.
+#[derive(Default)]
+struct StoredState {
+    checkpoint: Option<Checkpoint>,
+    /// Whether each sealed segment is known to end where the next one starts.
+    is_contiguous: bool,
+    /// The settings that the log must save.
+    settings: Option<FolderSettings>,
+}
+
+/// Applies the stored settings and offsets to `options`.
 fn apply_stored(
-    dir: &Path,
-    partition: &TopicPartition,
+    place: Place<'_>,
     owner: Owner,
     durable_end: Offset,
     options: &mut OpenOptions,
     report: &mut LoadReport,
-) -> Result<(Option<Checkpoint>, Option<FolderSettings>)> {
+) -> Result<StoredState> {
+    let Place { dir, partition, data_dir } = place;
     let mut tiered = options.config.remote_storage_enable;
-    let mut settings = None;
-    let checkpoint = match owner {
+    let stored = match owner {
         Owner::Log => {
-            let single = ConfigResolver::for_single_log(&*options.backend, dir, partition, &options.config)?;
-            (options.config, settings) = (single.config, single.settings);
-            checkpoint::remove_parent_marker(&*options.backend, dir, report)?;
-            Some(Checkpoint::load(dir, partition, durable_end, options)?)
+            let single =
+                ConfigResolver::for_single_log(&*options.backend, dir, data_dir, partition, &options.config)?;
+            options.config = single.config;
+            if let Some(root) = data_dir {
+                checkpoint::remove_marker(&*options.backend, root, report)?;
+            }
+            StoredState {
+                settings: single.settings,
+                ..Checkpoint::load(place, durable_end, options, report)?
+            }
         }
-        Owner::DataDir => Checkpoint::adopt(dir, options)?,
+        Owner::DataDir => {
+            StoredState { checkpoint: Checkpoint::adopt(dir, options)?, ..StoredState::default() }
+        }
         Owner::Caller => {
             tiered = tiered || ConfigResolver::is_tiered_folder(&*options.backend, dir, partition)?;
-            None
+            Checkpoint::withdraw(&*options.backend, dir)?;
+            StoredState::default()
         }
     };
     if tiered {
         options.config.set_tiered();
     }
-    Ok((checkpoint, settings))
+    Ok(stored)
 }
 
 /// The locks of a partition folder, and the contents of its small files.
 struct LockedFolder {
     partition: TopicPartition,
+    data_dir: Option<PathBuf>,
     start_file: StartFile,
     checkpoint: Option<Checkpoint>,
     epochs: LeaderEpochCache,
@@ -440,6 +497,7 @@ struct LoadStart {
     log_start_offset: Offset,
     recovery_point: Offset,
     checkpoint: Option<Checkpoint>,
+    is_contiguous: bool,
 }
 
 impl Inner {
@@ -452,7 +510,7 @@ impl Inner {
         shared: Option<Arc<DirShared>>,
         removals: Arc<Removals>,
     ) -> Arc<Self> {
-        let LockedFolder { partition, start_file, checkpoint, epochs, claim, lock } = folder;
+        let LockedFolder { partition, data_dir, start_file, checkpoint, epochs, claim, lock } = folder;
         let zero =
             Mark { offset: Offset::ZERO, place: Some(LogPosition { segment: Offset::ZERO, position: 0 }) };
         // A data directory continues the evidence of a standalone log until its manifest has a claim, but does not start it.
@@ -463,8 +521,10 @@ impl Inner {
             });
         // A removal uses the lease too, so it must not run inside a call of the lease.
         let lease = Lease::new(removals.plain_backend(), dir);
+        let waiters = Waiters::new(shared.as_deref());
         Arc::new(Inner {
             dir: dir.to_path_buf(),
+            data_dir,
             partition,
             backend: removals.relieve(lease.backend()),
             reader_backend: options.backend,
@@ -513,14 +573,14 @@ impl Inner {
                 cache: None,
                 has_stale_epoch_file: false,
             }),
-            fence: Fence::default(),
+            fence: Fence::new(Arc::clone(&waiters)),
             last_flush_ms: AtomicI64::new(0),
             oldest_retained_ms: AtomicI64::new(i64::MIN),
             group_commit: GroupCommit::new(),
             store: hooks::PartitionStore::new(shared.as_deref()),
             start_file,
             deleted: Default::default(),
-            waiters: Waiters::new(shared.as_deref()),
+            waiters,
             last_file: Arc::default(),
             truncations: RwLock::new(Default::default()),
             closed: AtomicBool::new(false),
@@ -557,7 +617,7 @@ impl Inner {
         observer: Option<Observer>,
         report: &mut LoadReport,
     ) -> Result<Offset> {
-        let LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint } = start;
+        let LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint, is_contiguous } = start;
         let mut resumed_at = Offset::ZERO;
         self.locked(|writer, deferred| {
             let mut loading = Loading {
@@ -579,6 +639,7 @@ impl Inner {
                 lacks_snapshot: false,
                 kept_snapshots: BTreeSet::new(),
                 checkpoint,
+                is_contiguous,
                 complete_from: None,
             };
             let loaded =
@@ -656,6 +717,8 @@ struct Loading<'l> {
     kept_snapshots: BTreeSet<Offset>,
     /// The log's own checkpoint, as the last writer has left it.
     checkpoint: Option<Checkpoint>,
+    /// Whether each sealed segment of a closed log has been found to end where the next one starts.
+    is_contiguous: bool,
     /// The offset from which each recovered segment reaches the next one, if the log keeps evidence.
     complete_from: Option<Offset>,
 }

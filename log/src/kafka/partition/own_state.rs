@@ -97,6 +97,22 @@ impl Inner {
         }
     }
 
+    /// Durably withdraws the record of a clean close, if a full disk has kept the open from doing so.
+    ///
+    /// Until then, a new segment or log start would look [left over](crate::inspect::read_only::left_over).
+    pub(super) fn withdraw_close(&self) -> Result<()> {
+        let Some(checkpoint) = &self.checkpoint else { return Ok(()) };
+        let mut checkpoint = checkpoint.lock();
+        if checkpoint.stored.closed_at.is_none() || self.check_open().is_err() {
+            return Ok(());
+        }
+
+        let next = checkpoint.changed(|stored| stored.closed_at = None);
+        checkpoint.file(self)?.store(next.print().as_bytes())?;
+        checkpoint.stored = next;
+        Ok(())
+    }
+
     /// Syncs and closes the file. Flushes continue meanwhile.
     fn sync_checkpoint(&self) -> Result<()> {
         let Some(checkpoint) = &self.checkpoint else { return Ok(()) };
@@ -202,6 +218,9 @@ impl Inner {
                 let mut checkpoint = checkpoint.lock();
                 checkpoint.stored.log_start = self.marks().log_start;
                 let cleared = checkpoint.file(self).and_then(|file| Ok(file.clear()?));
+                if cleared.is_ok() {
+                    checkpoint.stored.closed_at = None;
+                }
                 self.tolerate_full_disk(cleared)
             }
             stored => stored,

@@ -8,21 +8,20 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::transaction_index::AbortedTransaction;
 use kseg_format::{Batch, BatchHeader, Batches, Offset, Origin, ProducerEpoch, ProducerId, Sequence};
-use kseg_io_backends::{Backend, IoError, Kind, OpenHow, Verdict};
+use kseg_io_backends::{Backend, IoError, OpenHow, Verdict};
 use kseg_segment::internal::{persist_cached, persist_marked};
-use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name};
+use kseg_segment::{BatchReader, Segment, Suffix};
 
-use crate::error::{Error, Result, refuse_newer};
-use crate::file_limits;
-use crate::files::segment_names::parse_padded_name;
+use crate::error::{Error, Result};
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::replay_warnings::{ProducerWarningReason, ReplayWarnings};
 use crate::kafka::partition::segment_list::Segments;
+use crate::kafka::partition::snapshot_files::{ReadOnly, Snapshots};
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::kafka::producer::{
     BatchEffect, CompletedTransaction, EndMarker, ProducerBatch, ProducerState, ProducerUpdate,
-    SegmentPosition, SnapshotStore, TransactionRequest, TransactionVersion, VerificationGuard,
+    SegmentPosition, TransactionRequest, TransactionVersion, VerificationGuard,
 };
 use crate::runtime::random::random;
 use crate::sync::Ordering;
@@ -31,95 +30,6 @@ use crate::sync::Ordering;
 /// `transaction.max.timeout.ms`.
 pub(crate) const EXPIRATION_MS: i64 = 86_400_000;
 pub(crate) const EXPIRATION_CHECK_MS: u64 = 600_000;
-
-/// The snapshot files of one partition directory.
-pub(crate) struct Snapshots<'l> {
-    backend: &'l dyn Backend,
-    dir: &'l Path,
-}
-
-impl<'l> Snapshots<'l> {
-    pub(crate) fn new(backend: &'l dyn Backend, dir: &'l Path) -> Self {
-        Snapshots { backend, dir }
-    }
-
-    fn path(&self, offset: Offset, suffix: Suffix) -> PathBuf {
-        self.dir.join(file_name(offset, FileKind::Snapshot, suffix))
-    }
-}
-
-impl SnapshotStore for Snapshots<'_> {
-    type Error = Error;
-
-    fn list(&mut self) -> Result<Vec<Offset>> {
-        let entries = self.backend.names().list_names(self.dir)?;
-        let snapshots = entries.iter().filter(|e| e.kind == Kind::File).filter_map(|e| {
-            let name = parse_padded_name(e.name.to_str()?)?;
-            (name.kind == FileKind::Snapshot && name.suffix == Suffix::None).then_some(name.offset)
-        });
-        Ok(snapshots.collect())
-    }
-
-    fn read(&mut self, offset: Offset) -> Result<Vec<u8>> {
-        // Treat a missing file as empty. It then fails to parse, and the previous snapshot is tried.
-        let path = self.path(offset, Suffix::None);
-        let bytes = file_limits::SNAPSHOT.read(self.backend.names(), &path)?.unwrap_or_default();
-        refuse_newer(&path, &bytes)?;
-        Ok(bytes)
-    }
-
-    fn write(&mut self, offset: Offset, bytes: &[u8], durable: bool) -> Result<()> {
-        let (names, path) = (self.backend.names(), self.path(offset, Suffix::None));
-        file_limits::SNAPSHOT.check(&path, bytes.len() as u64)?;
-        let written = names.write(&path, bytes, durable);
-
-        Ok(written.inspect_err(|error| discard_unsaved(self.backend, &path, error))?)
-    }
-
-    fn delete(&mut self, offset: Offset) -> Result<()> {
-        self.backend.names().remove(&self.path(offset, Suffix::None))?;
-        Ok(())
-    }
-
-    fn mark_deleted(&mut self, offset: Offset) -> Result<bool> {
-        let from = self.path(offset, Suffix::None);
-        if self.backend.names().stat(&from)?.is_none() {
-            return Ok(false);
-        }
-        match self.backend.names().rename(&from, &self.path(offset, Suffix::Deleted)) {
-            // The longer name can need a block of the folder.
-            Err(error) if error.verdict() == Verdict::NoSpace => self.delete(offset).map(|()| false),
-            renamed => Ok(renamed.map(|()| true)?),
-        }
-    }
-}
-
-/// A snapshot store that ignores writes and deletions.
-struct ReadOnly<'l>(Snapshots<'l>);
-
-impl SnapshotStore for ReadOnly<'_> {
-    type Error = Error;
-
-    fn list(&mut self) -> Result<Vec<Offset>> {
-        self.0.list()
-    }
-
-    fn read(&mut self, offset: Offset) -> Result<Vec<u8>> {
-        self.0.read(offset)
-    }
-
-    fn write(&mut self, _: Offset, _: &[u8], _: bool) -> Result<()> {
-        Ok(())
-    }
-
-    fn delete(&mut self, _: Offset) -> Result<()> {
-        Ok(())
-    }
-
-    fn mark_deleted(&mut self, _: Offset) -> Result<bool> {
-        Ok(false)
-    }
-}
 
 /// The condition for replaying batches into a producer state that is already past them.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -110,7 +110,7 @@ impl<'l> Rewrite<'l> {
         self.log.inner.rewrites.lock().replaced_end
     }
 
-    /// Raises the log's entry in the `cleaner-offset-checkpoint` next to its folder, so that readers do not take the gaps below
+    /// Raises the log's entry in its `cleaner-offset-checkpoint`, so that readers do not take the gaps below
     /// `end` for a loss.
     ///
     /// # Errors

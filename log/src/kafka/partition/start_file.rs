@@ -12,6 +12,10 @@ use crate::own_files::LOG_START;
 
 impl Inner {
     pub(crate) fn raise_start_file(&self, offset: Offset) -> Result<()> {
+        if Some(offset) > self.start_file.offset() {
+            self.withdraw_close()?;
+        }
+
         let (mut stored, names) = (self.start_file.stored.lock(), self.backend.names());
         let mut lines = stored.lines;
         if Some(offset) > stored.offset() {

@@ -127,7 +127,8 @@ impl Log {
 /// A wait for new records, created by [`Log::readable`] or [`RecordReader::readable`](crate::RecordReader::readable).
 ///
 /// Await it on any executor, or block with [`wait`](Self::wait). Dropping it cancels the wait. It fails with
-/// [`Error::Closed`](crate::Error::Closed) once the log is closed or dropped and has no such record, and with
+/// [`Error::Closed`](crate::Error::Closed) once the log is closed or dropped and has no such record, with
+/// [`Error::Fenced`](crate::Error::Fenced) once a failed sync or write has stopped it, and with
 /// [`Error::Offline`](crate::Error::Offline) if the data directory fails.
 #[must_use = "call `wait` or await the handle"]
 pub struct Readable {
@@ -144,7 +145,7 @@ impl Readable {
     /// Blocks until the wait completes.
     ///
     /// # Errors
-    /// Fails if the log is closed or offline.
+    /// Fails if the log is closed, fenced or offline.
     pub fn wait(self) -> Result<()> {
         Self::block(&mut [self], None).map(drop)
     }
@@ -152,7 +153,7 @@ impl Readable {
     /// Blocks for at most `timeout`. Returns `false` if the timeout expired.
     ///
     /// # Errors
-    /// Fails if the log is closed or offline.
+    /// Fails if the log is closed, fenced or offline.
     pub fn wait_timeout(self, timeout: Duration) -> Result<bool> {
         Self::block(&mut [self], Some(timeout)).map(|index| index.is_some())
     }
@@ -160,7 +161,7 @@ impl Readable {
     /// Blocks until one of `waits` completes, and returns its index. Returns `None` if `timeout` expired.
     ///
     /// # Errors
-    /// Fails if one of the logs is closed or offline.
+    /// Fails if one of the logs is closed, fenced or offline.
     pub fn wait_any(waits: impl IntoIterator<Item = Readable>, timeout: Duration) -> Result<Option<usize>> {
         Self::block(&mut Vec::from_iter(waits), Some(timeout))
     }
@@ -186,9 +187,11 @@ impl Readable {
         self.log.check_health()?;
         // Check for a close first, so that the marks include every record that preceded it.
         let has_ended = self.log.waiters.has_ended.load(Ordering::Acquire);
+        let is_fenced = self.log.fence.is_set();
 
         match self.condition.holds(&self.log.marks()) {
             false if has_ended => Err(self.log.closed_error()),
+            false if is_fenced => Err(self.log.fenced()),
             holds => Ok(holds),
         }
     }

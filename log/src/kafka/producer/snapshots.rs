@@ -28,6 +28,11 @@ pub(crate) trait SnapshotStore {
     /// Deletes a snapshot. Succeeds if it does not exist.
     fn delete(&mut self, offset: Offset) -> Result<(), Self::Error>;
 
+    /// Returns whether another program has written the file. No call removes such a file.
+    fn is_foreign(&mut self, _offset: Offset) -> Result<bool, Self::Error> {
+        Ok(false)
+    }
+
     /// Adds the `.deleted` suffix to a snapshot's file name. Returns `false` if it does not exist.
     fn mark_deleted(&mut self, offset: Offset) -> Result<bool, Self::Error>;
 }
@@ -227,6 +232,14 @@ impl ProducerState {
     ) -> Result<Vec<Offset>, S::Error> {
         self.list_snapshots(store)?;
         let mut strays: Vec<Offset> = self.snapshots.difference(segment_bases).copied().collect();
+
+        // Another program's file must not be kept in place of the snapshot of the last close.
+        while let [_, .., newest] = strays[..]
+            && store.is_foreign(newest)?
+        {
+            self.snapshots.remove(&newest);
+            strays.pop();
+        }
         if strays.last() >= segment_bases.last() {
             strays.pop();
         }

@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_io_backends::IoError;
+use kseg_io_backends::{IoError, OpenHow};
 
 use super::encoding::{FILE_LIMIT, parse, print};
 use crate::space::reserve::Permit;
@@ -20,6 +20,8 @@ use crate::{Backend, Error, Result};
 const TABLE_BYTES: usize = 64 << 10;
 /// The additional size for each partition, with which the reserve grows too.
 const PARTITION_BYTES: usize = 256;
+
+const FILE_NAMES: [&str; 2] = ["kseg-positions.0", "kseg-positions.1"];
 
 /// The bytes of a file and the table in them.
 type Contents = (Vec<u8>, Table);
@@ -50,6 +52,8 @@ struct Files {
     len: usize,
     /// The number of files whose name is known to be durable.
     named: u8,
+    /// Whether each file existed when the store was opened.
+    existed: [bool; 2],
 }
 
 impl Overflow {
@@ -67,9 +71,10 @@ impl Overflow {
         Ok(Files::read(backend, dir)?.1.map(|(_, table)| table).unwrap_or_default())
     }
 
-    /// Returns the name and contents of a file that holds `table`, unless it is empty.
-    pub(crate) fn file(table: &Table) -> Option<(&'static str, Vec<u8>)> {
-        (!table.is_empty()).then(|| ("kseg-positions.1", print(1, table).into_bytes()))
+    /// Returns the names and contents of the files of a closed store with this `table`.
+    pub(crate) fn files(table: &Table) -> [(&'static str, Vec<u8>); 2] {
+        let contents = if table.is_empty() { Vec::new() } else { print(1, table).into_bytes() };
+        [(FILE_NAMES[0], Vec::new()), (FILE_NAMES[1], contents)]
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<u64> {
@@ -135,7 +140,11 @@ impl Overflow {
     pub(crate) fn close(&self) {
         // If this fails too, a failed save may take effect. No later save of any position has succeeded.
         let _ = self.update(|_| {});
-        self.files.lock().closed = true;
+
+        let mut files = self.files.lock();
+        if !std::mem::replace(&mut files.closed, true) {
+            files.create_missing();
+        }
     }
 
     /// Changes the table durably. After an error it is unchanged.
@@ -165,10 +174,19 @@ impl Overflow {
 
 impl Files {
     fn read(backend: Arc<dyn Backend>, dir: &Path) -> Result<(Files, Option<Contents>)> {
-        let mut this = Files { closed: false, backend, dir: dir.to_owned(), sequence: 0, len: 0, named: 0 };
+        let mut this = Files {
+            closed: false,
+            backend,
+            dir: dir.to_owned(),
+            sequence: 0,
+            len: 0,
+            named: 0,
+            existed: [false; 2],
+        };
         let mut newest = None;
         for slot in 0..2 {
             let bytes = FILE_LIMIT.read(this.backend.names(), &this.path(slot)).map_err(Error::storage)?;
+            this.existed[slot as usize] = bytes.is_some();
             let bytes = bytes.unwrap_or_default();
             this.len = this.len.max(bytes.len());
             if let Some((sequence, table, _)) = parse(&bytes)
@@ -218,7 +236,15 @@ impl Files {
         Ok(())
     }
 
+    /// Creates both files in a store that is closing, so that a copy of it replaces any later positions.
+    fn create_missing(&self) {
+        for (name, _) in FILE_NAMES.iter().zip(self.existed).filter(|(_, existed)| !existed) {
+            // A full disk must not fail the close.
+            drop(self.backend.open(&self.dir.join(name), OpenHow::Create));
+        }
+    }
+
     fn path(&self, sequence: u64) -> PathBuf {
-        self.dir.join(format!("kseg-positions.{}", sequence % 2))
+        self.dir.join(FILE_NAMES[(sequence % 2) as usize])
     }
 }

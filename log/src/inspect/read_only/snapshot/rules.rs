@@ -4,15 +4,15 @@
 #[cfg(not(loom))]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use kseg_format::checkpoint::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Entry, IoError, Kind};
-use kseg_segment::{FileKind, Suffix, parse_file_name};
 
+use super::copied::has_other_run;
 use super::files::Files;
 use super::{Bases, DirSnapshot, DirState, Folder, FolderState};
 use crate::error::{Error, Result};
@@ -24,7 +24,7 @@ use crate::files::manifest::{Manifest, PartitionClaim, TopicClaim};
 use crate::kafka::config::is_broker_dir;
 use crate::kafka::topic_name::{DirKind, check_topic_name, parse_dir_name};
 use crate::own_files::{
-    OUTDATED_MANIFEST, STORE_ID, TOPIC_CHANGES, TOPICS, UNFINISHED_COPY, deletion_marker, removal_marker,
+    OUTDATED_MANIFEST, STORE_ID, TOPICS, UNFINISHED_COPY, deletion_marker, removal_marker,
 };
 
 /// Decides the state of a directory, and which claims of its manifest still apply.
@@ -78,10 +78,18 @@ pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {
     let state = match marker {
         None if is_copy => DirState::CopyOfOpen,
         None => DirState::Open,
-        Some(_) if is_copy && is_final && stored.is_sealed => DirState::CopyOverOpen,
+        Some(_) if is_final && stored.is_sealed && (is_copy || has_other_run(&files, &stored)?) => {
+            DirState::CopyOverOpen
+        }
         Some(_) => DirState::Closed,
     };
-    Ok(DirSnapshot { files: Arc::new(files), stored, state, infers: false })
+    Ok(DirSnapshot {
+        files: Arc::new(files),
+        stored,
+        state,
+        infers: false,
+        left_over_folders: Arc::default(),
+    })
 }
 
 static NO_TOPICS: Topics = Topics(BTreeMap::new());
@@ -163,7 +171,7 @@ impl DirSnapshot {
         for (name, mut state) in listed.chain(lost.map(|name| (name, FolderState::Lost))) {
             let Ok((partition, kind)) = parse_dir_name(&name) else { continue };
             if kind == DirKind::Current
-                && (self.is_being_deleted(&partition.topic) || self.is_left_over(&partition))
+                && (self.is_being_deleted(&partition.topic) || self.left_over_folders.contains(&name))
             {
                 state = FolderState::Deleted;
             }
@@ -218,48 +226,6 @@ impl DirSnapshot {
             }
         }
         Ok(offsets)
-    }
-
-    /// Returns whether a partition's folder remains from an earlier copy, because the store has since deleted its topic.
-    pub(crate) fn is_left_over(&self, partition: &TopicPartition) -> bool {
-        let manifest = &self.stored.manifest;
-        let is_known =
-            manifest.topics.contains_key(&partition.topic) || manifest.partitions.contains_key(partition);
-        self.state == DirState::CopyOverOpen && !is_known && !manifest.deleted.is_empty()
-    }
-
-    /// Returns whether a folder can have the start file of an earlier topic, from a copy that this store was copied over.
-    pub(crate) fn may_have_left_over_starts(&self) -> bool {
-        let has_deleted = self.stored.is_sealed && !self.stored.manifest.deleted.is_empty();
-        self.state == DirState::CopyOverOpen || (self.state == DirState::Closed && has_deleted)
-    }
-
-    /// Returns whether the `offset` in a partition's start file remains from an earlier topic of that name.
-    ///
-    /// The claim can lag after a shutdown on a full disk, but that shutdown has also written the checkpoint.
-    pub(crate) fn is_left_over_start(&self, partition: &TopicPartition, offset: Option<Offset>) -> bool {
-        self.may_have_left_over_starts()
-            && self.claim(partition).is_some_and(|claim| offset > Some(claim.offsets.start))
-            && self.checkpoint(LOG_STARTS).is_ok_and(|starts| offset > starts.get(partition).copied())
-    }
-
-    /// Returns a partition's end, if records in a segment with that base offset can only remain from an earlier topic.
-    pub(crate) fn left_over_base(&self, partition: &TopicPartition) -> Option<Offset> {
-        let offsets = &self.claim(partition)?.offsets;
-        let has_deleted = self.state == DirState::CopyOverOpen && !self.stored.manifest.deleted.is_empty();
-        let is_confirmed = self.checkpointed(RECOVERY_POINTS, partition) == Some(offsets.end);
-        (has_deleted && is_confirmed && !offsets.is_empty()).then_some(offsets.end)
-    }
-
-    /// Returns the shared files that remain from an earlier copy. The one that reveals this comes last.
-    pub(crate) fn left_over_files(&self) -> Vec<&'static str> {
-        let manifest = &self.stored.manifest;
-        let journal = kseg_journal::internal::FILE_NAMES.into_iter().filter(|_| manifest.journal.is_none());
-        let changes = manifest.outdated_topics.is_none().then_some(TOPIC_CHANGES);
-        journal
-            .chain(changes)
-            .filter(|name| self.state == DirState::CopyOverOpen && self.files.has(name))
-            .collect()
     }
 
     /// Returns a claim for each partition that is known to have had records, and has not been deleted.
@@ -352,38 +318,4 @@ pub(crate) fn log_start(
     let is_base = segments.first().is_some_and(|first| first.offsets.start == offsets.start);
     let is_after_loss = accepted_losses.iter().any(|lost| lost.start < offsets.start);
     Ok(if is_base && is_after_loss { checkpointed.min(offsets.start) } else { offsets.start })
-}
-
-/// Removes and returns the entries of a partition's folder that remain from an earlier copy of a closed store.
-///
-/// If each claimed segment has its size, a segment that starts inside another one was merged into it, and one beyond the
-/// end belongs to an earlier topic or to records that a crash has dropped. A clean shutdown leaves no swap unfinished.
-pub fn take_left_over(claim: Option<&PartitionClaim>, entries: &mut Vec<Entry>) -> Vec<Entry> {
-    let Some(PartitionClaim { offsets, segments: Some(claimed) }) = claim else { return Vec::new() };
-    let parse =
-        |entry: &Entry| parse_file_name(entry.name.to_str()?).filter(|file| file.suffix == Suffix::None);
-    let log =
-        |entry: &Entry| Some((parse(entry).filter(|file| file.kind == FileKind::Log)?.offset, entry.len));
-    let sizes: BTreeMap<Offset, u64> = entries.iter().filter_map(log).collect();
-
-    let has_all = claimed.iter().all(|segment| sizes.get(&segment.offsets.start) == Some(&segment.size));
-    let has_more = sizes.get(&offsets.end).is_some_and(|&size| size > 0);
-    let covered = claimed
-        .iter()
-        .try_fold(offsets.start, |end, next| (next.offsets.start <= end).then_some(next.offsets.end));
-    if !has_all || has_more || covered != Some(offsets.end) {
-        return Vec::new();
-    }
-
-    let bases: BTreeSet<Offset> =
-        claimed.iter().map(|segment| segment.offsets.start).chain([offsets.end]).collect();
-    let is_left_over = |entry: &mut Entry| match parse(entry) {
-        Some(file) => {
-            sizes.contains_key(&file.offset)
-                && Some(&file.offset) > bases.first()
-                && !bases.contains(&file.offset)
-        }
-        None => entry.name.as_encoded_bytes().ends_with(b".swap"),
-    };
-    entries.extract_if(.., is_left_over).collect()
 }

@@ -37,6 +37,10 @@ impl Stamp {
         self.0.is_some()
     }
 
+    pub(super) fn stat(&self) -> Option<Stat> {
+        self.0
+    }
+
     pub(super) fn identity(&self) -> Option<u64> {
         self.0?.identity
     }

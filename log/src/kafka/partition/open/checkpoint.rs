@@ -2,59 +2,86 @@
 
 use std::path::Path;
 
+use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::metadata_files::CleanShutdown;
-use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
 use kseg_segment::FileKind;
 
-use super::{LoadReport, OpenOptions};
+use super::{LoadReport, OpenOptions, Place, StoredState};
+use crate::embedded::hooks;
 use crate::error::Result;
 use crate::files::offset_checkpoint::OffsetCheckpoint;
-use crate::files::state::{Checkpoint, files_of};
+use crate::files::state::{Checkpoint, files_among};
+use crate::inspect::read_only::left_over::{self, ClosedFolder};
+use crate::own_files::STATE;
 
 impl Checkpoint {
     /// Completes `options` for a standalone log. A clean shutdown is only assumed if the checkpoint confirms it.
     ///
-    /// A manifest next to the folder has shown that the records below `durable_end` were durable.
+    /// The manifest of its data directory has shown that the records below `durable_end` were durable.
     pub(super) fn load(
-        dir: &Path,
-        partition: &TopicPartition,
+        place: Place<'_>,
         durable_end: Offset,
         options: &mut OpenOptions,
-    ) -> Result<Checkpoint> {
-        let names = options.backend.names();
-        let stored = Checkpoint::read(&*options.backend, dir)?;
-        let last_segment = files_of(&*options.backend, dir, FileKind::Log)?.pop();
+        report: &mut LoadReport,
+    ) -> Result<StoredState> {
+        let Place { dir, partition, data_dir } = place;
+        let backend = &*options.backend;
+        let stored = Checkpoint::read(backend, dir)?;
+        let mut entries = backend.names().list(dir)?;
 
+        let closed =
+            stored.map(|stored| ClosedFolder::of_log(backend, dir, &stored, &entries)).transpose()?.flatten();
+        if let Some(closed) = &closed {
+            let paths = left_over::take_all(backend, dir, &closed.claim, &mut entries)?;
+            report.left_over.extend(hooks::set_aside(backend, &paths)?);
+        }
+
+        let last_segment = files_among(backend, dir, &entries, FileKind::Log)?.pop();
+        let from_data_dir = |name| -> Result<Option<Offset>> {
+            let Some(root) = data_dir else { return Ok(None) };
+            Ok(OffsetCheckpoint::new(root.join(name)).read(backend.names())?.remove(partition))
+        };
         let mut checkpoint = match (stored, last_segment) {
             (Some(mut stored), _) => {
-                stored.drop_outdated_claim(&*options.backend, dir, last_segment)?;
+                stored.drop_outdated_claim(backend, dir, last_segment)?;
                 stored
             }
             (None, None) => Checkpoint::EMPTY,
             (None, Some((base, _))) => {
-                let from_parent = |name| -> Result<Option<Offset>> {
-                    Ok(OffsetCheckpoint::new(dir.with_file_name(name)).read(names)?.remove(partition))
-                };
                 // A snapshot inside the last segment was written by a close or a recovery, which covered the others.
-                let last_snapshot = files_of(&*options.backend, dir, FileKind::Snapshot)?.pop();
+                let last_snapshot = files_among(backend, dir, &entries, FileKind::Snapshot)?.pop();
                 let covered = last_snapshot.filter(|&(offset, _)| offset > base).map(|_| base);
-                Checkpoint {
-                    log_start: from_parent(LOG_STARTS)?.unwrap_or(Offset::ZERO),
-                    recovery_point: from_parent(RECOVERY_POINTS)?.or(covered).unwrap_or(Offset::ZERO),
-                    ..Checkpoint::EMPTY
-                }
+                let recovery_point = from_data_dir(RECOVERY_POINTS)?.or(covered).unwrap_or(Offset::ZERO);
+                Checkpoint { recovery_point, ..Checkpoint::EMPTY }
             }
         };
         checkpoint.recovery_point = checkpoint.recovery_point.max(durable_end);
+        if last_segment.is_some() {
+            // A broker notes its deletions only there.
+            checkpoint.log_start =
+                checkpoint.log_start.max(from_data_dir(LOG_STARTS)?.unwrap_or(Offset::ZERO));
+        }
 
         options.log_start_offset = options.log_start_offset.max(checkpoint.log_start);
         if options.clean && options.recovery_point == Offset::ZERO {
             options.recovery_point = checkpoint.recovery_point;
         }
         options.clean &= checkpoint.closed_at == last_segment;
-        Ok(checkpoint)
+
+        let is_contiguous = closed.is_some_and(|closed| closed.is_contiguous);
+        Ok(StoredState { checkpoint: Some(checkpoint), is_contiguous, settings: None })
+    }
+
+    /// Withdraws the claims of a closed log whose next writer does not maintain them.
+    pub(super) fn withdraw(backend: &dyn Backend, dir: &Path) -> Result<()> {
+        // The caller does not rely on the file, so its damage is no error.
+        let Ok(Some(stored)) = Checkpoint::read(backend, dir) else { return Ok(()) };
+        if let Some(end) = stored.closed_end() {
+            backend.names().replace(&dir.join(STATE), &stored.changed_to(end))?;
+        }
+        Ok(())
     }
 
     /// Merges the checkpoint of a formerly standalone log, if there is one, into the `options` from a data directory.
@@ -69,13 +96,13 @@ impl Checkpoint {
     }
 }
 
-/// Removes the parent's clean-shutdown marker, which stops being true once a standalone log writes below it.
-pub(super) fn remove_parent_marker(backend: &dyn Backend, dir: &Path, report: &mut LoadReport) -> Result<()> {
-    let (names, marker) = (backend.names(), dir.with_file_name(CleanShutdown::FILE_NAME));
+/// Removes the clean shutdown marker of the data directory `root`. It stops being true once a standalone log writes there.
+pub(super) fn remove_marker(backend: &dyn Backend, root: &Path, report: &mut LoadReport) -> Result<()> {
+    let (names, marker) = (backend.names(), root.join(CleanShutdown::FILE_NAME));
     let had_marker = names.stat(&marker)?.is_some() && names.remove(&marker)?;
     // A killed process may have removed the marker of a data directory without a sync.
-    if had_marker || names.stat(&dir.with_file_name(RECOVERY_POINTS))?.is_some() {
-        names.sync_dir(dir.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new(".")))?;
+    if had_marker || names.stat(&root.join(RECOVERY_POINTS))?.is_some() {
+        names.sync_dir(root)?;
     }
     report.removed.extend(had_marker.then_some(marker));
     Ok(())

@@ -26,8 +26,10 @@ use kseg_io_backends::Backend;
 use kseg_segment::{FileKind, RollingLog};
 
 use super::{Loading, SegmentFile};
+use crate::error::class::is_permission_denied;
 use crate::error::{Error, Result};
 use crate::files::offset_checkpoint::OffsetCheckpoint;
+use crate::inspect::read_only::lone::own_cleaned_end;
 use crate::own_files;
 
 /// Fails if `dir` is the folder of a [`RollingLog`] that has lost records.
@@ -55,8 +57,15 @@ impl Loading<'_> {
     /// Returns the offset below which compaction may have removed records.
     pub(super) fn cleaned_end(&self) -> Result<Offset> {
         let log = self.log;
-        let mut checkpoint = OffsetCheckpoint::new(log.dir.with_file_name(CLEANER_OFFSETS));
-        Ok(checkpoint.read(log.backend.names())?.remove(&log.partition).unwrap_or(Offset::ZERO))
+        let own = own_cleaned_end(&*log.backend, &log.dir)?;
+
+        // Up to release 0.2, a standalone log had its entry in any parent.
+        let in_parent =
+            match OffsetCheckpoint::new(log.dir.with_file_name(CLEANER_OFFSETS)).read(log.backend.names()) {
+                Err(error) if log.data_dir.is_none() && is_permission_denied(&error) => None,
+                offsets => offsets?.remove(&log.partition),
+            };
+        Ok(own.max(in_parent).unwrap_or(Offset::ZERO))
     }
 
     /// Checks the listing, before any file is changed.
@@ -138,6 +147,9 @@ impl Loading<'_> {
         let segments = log.segments();
         let first = segments.as_slice().first().map_or(self.log_start, |first| first.base_offset());
         self.complete_from = Some(first);
+        if self.is_contiguous && self.clean {
+            return Ok(());
+        }
 
         let stored_pairs =
             segments.as_slice().windows(2).filter(|pair| pair[1].base_offset() > self.log_start);

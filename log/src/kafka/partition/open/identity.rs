@@ -3,19 +3,13 @@
 use std::path::Path;
 
 use kseg_format::TopicPartition;
-use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
-use kseg_format::metadata_files::MetaProperties;
 use kseg_io_backends::{Backend, Kind};
 
 use super::Owner;
 use crate::error::{Error, Result};
+use crate::inspect::read_only::lone::DATA_DIR_FILES;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::topic_name::{DirKind, parse_dir_name, standalone_partition};
-use crate::own_files;
-
-/// The files of which a data directory has at least one.
-const DATA_DIR_FILES: [&str; 4] =
-    [own_files::MANIFEST, own_files::TOPICS, MetaProperties::FILE_NAME, RECOVERY_POINTS];
 
 /// Returns the partition in `dir`, and the role of that folder. Only a standalone log may have any name.
 pub(super) fn identify(
@@ -26,7 +20,7 @@ pub(super) fn identify(
 ) -> Result<(TopicPartition, DirKind)> {
     let name = dir.file_name().unwrap_or_default();
     let parsed = parse_dir_name(&name.to_string_lossy());
-    if owner == Owner::DataDir || name.is_empty() {
+    if owner == Owner::DataDir {
         return parsed.map_err(|source| Error::DirName { dir: dir.to_owned(), source });
     }
 
@@ -46,12 +40,11 @@ fn refuse_data_dir(backend: &dyn Backend, dir: &Path) -> Result<()> {
         return Ok(());
     }
 
-    for name in DATA_DIR_FILES {
-        if names.stat(&dir.join(name))?.is_some() {
-            let cause =
-                format!("this is a data directory, because it has {name}; open it as a `LogDir` or a store");
-            return Err(Error::InvalidArgument { what: format!("{}: {cause}", dir.display()) });
-        }
-    }
-    Ok(())
+    let entries = names.list_names(dir)?;
+    let Some(name) = DATA_DIR_FILES.into_iter().find(|name| entries.iter().any(|entry| entry.name == *name))
+    else {
+        return Ok(());
+    };
+    let cause = format!("this is a data directory, because it has {name}; open it as a `LogDir` or a store");
+    Err(Error::InvalidArgument { what: format!("{}: {cause}", dir.display()) })
 }

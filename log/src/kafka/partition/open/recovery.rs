@@ -63,7 +63,7 @@ use crate::kafka::partition::Writer;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::{aborted_entry, observe};
 use crate::kafka::partition::segment_list::Segments;
-use crate::kafka::producer::ProducerState;
+use crate::kafka::producer::{ProducerState, SnapshotStore};
 
 /// The result of checking the batches of a segment.
 struct Scan {
@@ -461,8 +461,7 @@ impl Loading<'_> {
         let names = log.backend.names();
         for segment in gone {
             self.report.set_aside.extend(segment.set_aside().map_err(|e| log.wrap(e))?);
-            let snapshot = self.path(&file_name(segment.base_offset(), FileKind::Snapshot, Suffix::None));
-            names.remove(&snapshot)?;
+            log.snapshots().delete(segment.base_offset())?;
         }
         // Sync before any new write. If the segments reappeared after a crash, the log would have a gap.
         names.sync_dir(&log.dir)?;

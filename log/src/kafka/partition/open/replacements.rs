@@ -8,16 +8,18 @@
 //! | `*.sources.swap` | The swap was committed. The old segments are deleted, the new ones are renamed, and then the manifest is deleted |
 //! | `*.sources` | Kafka finished the swap. The manifest is deleted |
 //! | `*.swap` with no manifest and no lower `*.cleaned` | Segments whose base offsets are within its offset range are deleted, and then it is renamed |
-//! | `.index`, `.timeindex` or `.txnindex` without a `.log` | Deleted |
+//! | `.index`, `.timeindex` or `.txnindex` without a `.log` | Deleted, unless its contents are not those of an index |
 //! | An unrecognized name (`abc.log`, `notes.txt`), a `20270101.log` without batches, or a subdirectory | Left in place and reported |
 //! | `*.cut`, `*.cut.N` | Left in place |
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use kseg_format::Offset;
-use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS};
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_io_backends::{Backend, Entry, Kind};
+use kseg_segment::internal::is_foreign_index;
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::LoadReport;
@@ -51,7 +53,7 @@ impl Folder<'_> {
     /// Lists the segment files with their parsed names and sizes. Reports unrecognized files and
     /// subdirectories.
     fn files_among(&mut self, entries: Vec<Entry>) -> Result<Vec<SegmentFile>> {
-        let mut files = Vec::new();
+        let mut files: Vec<SegmentFile> = Vec::new();
         let mut unknown = Vec::new();
         for entry in entries {
             let Some(name) = entry.name.to_str().filter(|_| entry.kind == Kind::File) else {
@@ -77,6 +79,21 @@ impl Folder<'_> {
                 None => unknown.push(self.path(name)),
             }
         }
+
+        // Other programs also name an index after an offset.
+        let bases = BTreeSet::from_iter(
+            files.iter().filter(|file| file.1.kind == FileKind::Log).map(|file| file.1.offset),
+        );
+        let orphans = Vec::from_iter(files.extract_if(.., |file| !bases.contains(&file.1.offset)));
+        for orphan in orphans {
+            let path = self.path(&orphan.0);
+            if is_foreign_index(self.backend, &path, orphan.1.kind)? {
+                unknown.push(path)
+            } else {
+                files.push(orphan)
+            }
+        }
+
         unknown.sort();
         self.report.unknown = unknown;
         files.sort();
@@ -171,6 +188,7 @@ fn is_auxiliary_file(name: &str) -> bool {
     let base = name.strip_suffix(".tmp").unwrap_or(name);
     base == LEADER_EPOCHS
         || base == PartitionMetadata::FILE_NAME
+        || name.starts_with(CLEANER_OFFSETS)
         || own_files::contains(Place::Partition, name)
         || name.ends_with(".checkpoint")
         || is_cut(base)

@@ -10,6 +10,7 @@ use kseg_segment::{Cut, CutReason};
 use tracing::{error, info, warn};
 
 use crate::files::unsynced_roll::UnsyncedRoll;
+use crate::inspect::read_only::left_over::LEFT_OVER;
 use crate::kafka::partition::replay_warnings::ProducerWarning;
 
 /// The problems found and repairs made while opening a log.
@@ -23,6 +24,9 @@ pub struct LoadReport {
     /// The `.cut` files holding segments removed from the log, either because they followed a corrupt batch
     /// or a lost write, or because the log ended below its start offset.
     pub set_aside: Vec<PathBuf>,
+    /// The new paths of the files that were set aside because they are from another moment than the closed log, as after a copy
+    /// over the folder.
+    pub left_over: Vec<PathBuf>,
     /// Deleted files, such as leftovers of interrupted operations and indexes without a `.log` file.
     pub removed: Vec<PathBuf>,
     /// Files renamed to finish an interrupted segment swap.
@@ -114,6 +118,7 @@ impl LoadReport {
     pub fn is_quiet(&self) -> bool {
         self.damage().next().is_none()
             && self.set_aside.is_empty()
+            && self.left_over.is_empty()
             && self.journal_conflicts.is_empty()
             && self.lost_offsets.is_empty()
             && self.missing_segments.is_empty()
@@ -137,6 +142,9 @@ impl fmt::Display for LoadReport {
         }
         for path in &self.set_aside {
             writeln!(f, "{}: segment removed from the log and saved in this file", path.display())?;
+        }
+        for path in &self.left_over {
+            writeln!(f, "{}: set aside, because {LEFT_OVER}", path.display())?;
         }
         for path in &self.journal_conflicts {
             let cause = "the log has other records at their offsets, or ends before them";

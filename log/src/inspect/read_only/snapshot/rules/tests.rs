@@ -5,7 +5,7 @@ use kseg_io_backends::{Backend, MemoryBackend};
 
 use super::*;
 use crate::files::manifest::CopyManifest;
-use crate::own_files::{MANIFEST, TOPICS};
+use crate::own_files::{MANIFEST, TOPIC_CHANGES, TOPICS};
 
 const ID: &str = "Vb0Tcq3IRd2gqDXp4Fh9zA";
 const MARKER: &str = CleanShutdown::FILE_NAME;
@@ -101,23 +101,5 @@ fn the_manifest_decides_the_log_start_unless_the_epochs_confirm_a_trim() {
         let found =
             log_start(Some(&claim()), &losses, Offset::new(checkpointed), || Ok(Some(Offset::new(epoch))));
         assert_eq!(found.unwrap().get(), start);
-    }
-}
-
-#[test]
-fn only_an_intact_claim_makes_other_segments_left_over() {
-    let entry = |&(base, size): &(i64, u64)| Entry::new(format!("{base:020}.log"), Kind::File, size);
-
-    let cases: [(&[_], &[_]); 6] = [
-        (&[(0, 9), (10, 100), (20, 100), (30, 0)], &[]),
-        (&[(10, 100), (15, 9), (20, 100)], &[(15, 9)]),
-        (&[(10, 100), (20, 100), (40, 9)], &[(40, 9)]),
-        (&[(10, 99), (15, 9), (20, 100)], &[]),
-        (&[(15, 9), (20, 100)], &[]),
-        (&[(10, 100), (20, 100), (30, 9), (40, 9)], &[]),
-    ];
-    for (files, left_over) in cases {
-        let found = take_left_over(Some(&claim()), &mut files.iter().map(entry).collect());
-        assert_eq!(found, Vec::from_iter(left_over.iter().map(entry)), "{files:?}");
     }
 }

@@ -1,0 +1,331 @@
+//! The files of another moment, which remain when a closed log or directory is copied over a folder.
+//!
+//! `cp -a`, `tar x` and `rsync -a` replace the files that their source has, and remove no other. The folder then has the whole
+//! closed state, and some files from before or after it. One rule applies to every kind of log: **the record of the clean close
+//! decides, and a file that it does not vouch for is no part of the log.** Readers skip such a file, and writers rename it.
+//!
+//! | Log | Record of the close |
+//! |---|---|
+//! | A partition of a store or an unreplicated `LogDir` | Its claim in the manifest |
+//! | A partition of a replica's `LogDir` | Its entries in Kafka's checkpoints, which list no segments |
+//! | A standalone `Log` | `kseg-state` |
+//! | A `RollingLog` | `kseg-rolling-checkpoint` |
+//!
+//! | File | Is left over if |
+//! |---|---|
+//! | A segment | Each claimed segment has its size, and this one starts inside one of them or after their end |
+//! | `kseg-log-start`, or a `kseg-state` in a data directory | Its log start is higher than the record's, and neither the first segment nor the leader epochs confirm it |
+//! | The files of an unfinished swap | The segments meet their claim, because a clean close leaves no swap |
+//! | Pending records | A segment is left over too |
+//!
+//! [`copied`](super::snapshot::copied) has the rules for the folders and the shared files of a data directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use kseg_format::Offset;
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_io_backends::{Backend, Entry, IoError};
+use kseg_segment::{BatchReader, FileKind, RollingLog, Suffix, file_name};
+
+use super::file::BufferedFile;
+use super::hints::seek_offset;
+use super::layout::SegmentFile;
+use super::losses::first_epoch_start;
+use super::scanner::Scanner;
+use crate::error::{Error, Result};
+use crate::files::manifest::PartitionClaim;
+use crate::files::segment_names::parse_padded_name;
+use crate::files::start_file::StartFile;
+use crate::files::state::{Checkpoint, files_of};
+use crate::inspect::rolling::is_rolling_log;
+use crate::own_files::{LOG_START, PENDING, ROLLING_CHECKPOINT, STATE};
+
+/// The reason that is reported for each such file.
+pub const LEFT_OVER: &str = "it is from another moment than the closed state that was copied over it";
+
+/// The contents of a folder according to the log's own checkpoint.
+pub(crate) struct ClosedFolder {
+    pub(crate) claim: PartitionClaim,
+    /// Whether each sealed segment was found to end where the next one starts.
+    pub(crate) is_contiguous: bool,
+}
+
+impl ClosedFolder {
+    /// Returns the contents of a standalone log, if its `state` was closed and the `entries` have its last segment unchanged.
+    pub(crate) fn of_log(
+        backend: &dyn Backend,
+        folder: &Path,
+        state: &Checkpoint,
+        entries: &[Entry],
+    ) -> Result<Option<ClosedFolder>> {
+        let sizes = segment_sizes(entries);
+        let Some((last, _)) = state.closed_at.filter(|(base, size)| sizes.get(base) == Some(size)) else {
+            return Ok(None);
+        };
+        let offsets = state.log_start..state.recovery_point;
+
+        // A broker may have rolled. It writes only to a folder with a topic id.
+        if has(entries, PartitionMetadata::FILE_NAME) && sizes.keys().next_back() != Some(&last) {
+            return Ok(Some(ClosedFolder {
+                claim: PartitionClaim { offsets, segments: None },
+                is_contiguous: false,
+            }));
+        }
+
+        let mut segments = Vec::from_iter(sizes.range(..=last).map(|(&base, &size)| (base, size)));
+        let mut is_contiguous = false;
+        if state.complete_from.is_some() {
+            (segments, is_contiguous) = without_merged(backend, folder, &segments)?;
+        }
+        Ok(Some(ClosedFolder { claim: PartitionClaim::of_files(offsets, &segments), is_contiguous }))
+    }
+}
+
+/// Removes and returns the `entries` of `folder` that are left over from the segments of another moment.
+///
+/// `claim` is the [final claim](super::snapshot::DirSnapshot::final_claim) of its data directory. Without one that lists the
+/// segments, the folder's own checkpoint decides.
+///
+/// # Errors
+/// Fails if a file cannot be read.
+pub fn take_left_over(
+    backend: &dyn Backend,
+    folder: &Path,
+    claim: Option<&PartitionClaim>,
+    entries: &mut Vec<Entry>,
+) -> Result<Vec<Entry>> {
+    if let Some(claim) = claim.filter(|claim| claim.segments.is_some()) {
+        return Ok(take_unclaimed(claim, entries));
+    }
+
+    if has(entries, ROLLING_CHECKPOINT) && is_rolling_log(backend, folder) {
+        // Other checks report an unreadable checkpoint.
+        let bases = RollingLog::left_over(backend, folder).unwrap_or_default();
+        let is_left_over = |entry: &mut Entry| base_of(entry).is_some_and(|base| bases.contains(&base));
+        return Ok(entries.extract_if(.., is_left_over).collect());
+    }
+
+    let own = own_claim(backend, folder, entries)?;
+    Ok(own.map_or_else(Vec::new, |own| take_unclaimed(&own, entries)))
+}
+
+/// Returns the paths of all files in `folder` that are left over. `claim` is the same as for [`take_left_over`].
+///
+/// # Errors
+/// Fails if a file cannot be read.
+pub fn left_over_in(
+    backend: &dyn Backend,
+    folder: &Path,
+    claim: Option<&PartitionClaim>,
+) -> Result<Vec<PathBuf>> {
+    let mut entries = backend.names().list(folder)?;
+    let own = match claim {
+        Some(claim) if claim.segments.is_some() => None,
+        _ => own_claim(backend, folder, &entries)?,
+    };
+
+    match own.as_ref().or(claim) {
+        Some(claim) => take_all(backend, folder, claim, &mut entries),
+        None => {
+            let segments = take_left_over(backend, folder, None, &mut entries)?;
+            Ok(segments.iter().map(|entry| folder.join(&entry.name)).collect())
+        }
+    }
+}
+
+/// Removes the `entries` of `folder` for which `claim` does not vouch, and returns their paths.
+pub(crate) fn take_all(
+    backend: &dyn Backend,
+    folder: &Path,
+    claim: &PartitionClaim,
+    entries: &mut Vec<Entry>,
+) -> Result<Vec<PathBuf>> {
+    let mut names = Vec::new();
+    if has(entries, LOG_START) {
+        let offset = StartFile::read(backend, folder)?.offset().unwrap_or_default();
+        names.extend((!is_start_vouched(backend, folder, claim.offsets.start, offset)?).then_some(LOG_START));
+    }
+    if let Some(state) = read_state(backend, folder, entries)? {
+        names.extend(
+            (!is_start_vouched(backend, folder, claim.offsets.start, state.log_start)?).then_some(STATE),
+        );
+    }
+
+    let mut left_over = take_unclaimed(claim, entries);
+    if !left_over.is_empty() {
+        names.push(PENDING);
+    }
+    left_over.extend(entries.extract_if(.., |entry| names.iter().any(|name| entry.name == *name)));
+    Ok(left_over.iter().map(|entry| folder.join(&entry.name)).collect())
+}
+
+/// Returns whether the log start `offset` of a side file applies to a log that was closed with the start `closed`.
+///
+/// The record of the close can be the older file. The deletion then shows in Kafka's files too.
+pub(super) fn is_start_vouched(
+    backend: &dyn Backend,
+    folder: &Path,
+    closed: Offset,
+    offset: Offset,
+) -> Result<bool> {
+    if offset <= closed || first_epoch_start(backend, folder)? >= Some(offset) {
+        return Ok(true);
+    }
+    Ok(files_of(backend, folder, FileKind::Log)?.first().is_none_or(|&(first, _)| first >= offset))
+}
+
+/// Removes and returns the files of the segments that `claim` does not list, if all the listed ones have their sizes.
+fn take_unclaimed(claim: &PartitionClaim, entries: &mut Vec<Entry>) -> Vec<Entry> {
+    let PartitionClaim { offsets, segments: Some(claimed) } = claim else { return Vec::new() };
+    let sizes = segment_sizes(entries);
+
+    let has_all = claimed.iter().all(|segment| sizes.get(&segment.offsets.start) == Some(&segment.size));
+    let covered = claimed
+        .iter()
+        .try_fold(offsets.start, |end, next| (next.offsets.start <= end).then_some(next.offsets.end));
+    // A claim has no segment without readable records. The last one of the closed state then starts before the end, or is empty.
+    let has_last = sizes.iter().next().is_some_and(|(&base, &size)| (base, size) <= (offsets.end, 0));
+    if !has_all || !has_last || covered != Some(offsets.end) {
+        return Vec::new();
+    }
+
+    let bases = BTreeSet::from_iter(claimed.iter().map(|segment| segment.offsets.start));
+    let is_left_over = |base: Offset, size: u64| match base == offsets.end {
+        true => size > 0,
+        false => {
+            base > offsets.end || (bases.first().is_some_and(|&first| base > first) && !bases.contains(&base))
+        }
+    };
+    let is_unclaimed = |entry: &mut Entry| match base_of(entry) {
+        Some(base) => sizes.get(&base).is_some_and(|&size| is_left_over(base, size)),
+        None => entry.name.as_encoded_bytes().ends_with(b".swap"),
+    };
+    entries.extract_if(.., is_unclaimed).collect()
+}
+
+fn own_claim(backend: &dyn Backend, folder: &Path, entries: &[Entry]) -> Result<Option<PartitionClaim>> {
+    let Some(state) = read_state(backend, folder, entries)? else { return Ok(None) };
+    Ok(ClosedFolder::of_log(backend, folder, &state, entries)?.map(|closed| closed.claim))
+}
+
+/// Reads `kseg-state`, if it is among the `entries`. Other checks report a damaged file.
+fn read_state(backend: &dyn Backend, folder: &Path, entries: &[Entry]) -> Result<Option<Checkpoint>> {
+    if !has(entries, STATE) {
+        return Ok(None);
+    }
+    match Checkpoint::read(backend, folder) {
+        Err(Error::Metadata { .. }) => Ok(None),
+        state => state,
+    }
+}
+
+/// Returns the `segments` of a log without gaps, except those that start inside another one, and whether they are contiguous.
+fn without_merged(
+    backend: &dyn Backend,
+    folder: &Path,
+    segments: &[(Offset, u64)],
+) -> Result<(Vec<(Offset, u64)>, bool)> {
+    let mut kept = Vec::new();
+    let mut is_contiguous = true;
+    let mut rest = segments;
+
+    while let [(base, size), later @ ..] = rest {
+        kept.push((*base, *size));
+        rest = later;
+        let Some(&(next, _)) = later.first() else { break };
+
+        let path = folder.join(file_name(*base, FileKind::Log, Suffix::None));
+        let file = SegmentFile { base: *base, next_base: Some(next), path, size: *size };
+        let end = match end_of(backend, &file) {
+            // A writer has opened the log since it was listed.
+            Err(error) if error.kind() == ErrorKind::NotFound => *base,
+            end => end?,
+        };
+
+        match later.binary_search_by_key(&end, |segment| segment.0) {
+            Ok(0) => {}
+            Ok(successor) if is_intact_until(backend, &file, end)? => rest = &later[successor..],
+            _ => is_contiguous = false,
+        }
+    }
+    Ok((kept, is_contiguous))
+}
+
+/// Returns the offset after the last batch of `file`, according to the headers after its last index entry.
+fn end_of(backend: &dyn Backend, file: &SegmentFile) -> Result<Offset, IoError> {
+    let limit = Offset::new(i64::MAX);
+    let mut scanner = Scanner::new(BufferedFile::open(backend, &file.path)?);
+    scanner.headers_only(true);
+
+    seek_offset(backend, &mut scanner, file, limit)?;
+    scanner.skip_valid(file.base, limit)
+}
+
+/// Returns whether the batches of `file` are valid and reach `end` without a gap. A damaged offset can also point at a segment.
+fn is_intact_until(backend: &dyn Backend, file: &SegmentFile, end: Offset) -> Result<bool> {
+    let opened = BufferedFile::open(backend, &file.path)?;
+    let mut batches = BatchReader::new(&**opened.raw(), 0, file.size);
+    let mut reached = file.base;
+
+    loop {
+        match batches.next() {
+            Ok(Some((_, batch))) if batch.base_offset() == Some(reached) && batch.verify().is_ok() => {
+                reached = batch.next_offset();
+            }
+            Err(kseg_segment::Error::Io(error)) => return Err(error.into()),
+            _ => return Ok(reached == end),
+        }
+    }
+}
+
+fn has(entries: &[Entry], name: &str) -> bool {
+    entries.iter().any(|entry| entry.name == name)
+}
+
+/// Returns the base offset of the segment to which a file belongs, unless it awaits a swap or its removal.
+fn base_of(entry: &Entry) -> Option<Offset> {
+    parse_padded_name(entry.name.to_str()?).filter(|file| file.suffix == Suffix::None).map(|file| file.offset)
+}
+
+fn segment_sizes(entries: &[Entry]) -> BTreeMap<Offset, u64> {
+    let logs = entries.iter().filter(|entry| entry.name.as_encoded_bytes().ends_with(b".log"));
+    logs.filter_map(|entry| Some((base_of(entry)?, entry.len))).collect()
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use kseg_io_backends::Kind;
+
+    use super::*;
+
+    /// Returns the segments among `files` that are left over if the offsets from `start` to 29 are claimed.
+    fn left_over(start: i64, files: &[(i64, u64)]) -> Vec<i64> {
+        let segments = [10, 20].map(|base| (Offset::new(base), 100));
+        let claim = PartitionClaim::of_files(Offset::new(start)..Offset::new(30), &segments);
+        let entry = |&(base, size): &(i64, u64)| Entry::new(format!("{base:020}.log"), Kind::File, size);
+
+        let found = take_unclaimed(&claim, &mut files.iter().map(entry).collect());
+        found.iter().map(|entry| base_of(entry).unwrap().get()).collect()
+    }
+
+    #[test]
+    fn only_an_intact_claim_makes_other_segments_left_over() {
+        let cases: [(_, &[_], &[i64]); 9] = [
+            (10, &[(0, 9), (10, 100), (20, 100), (30, 0)], &[]),
+            (10, &[(10, 100), (15, 9), (20, 100)], &[15]),
+            (10, &[(10, 100), (20, 100), (40, 9)], &[40]),
+            (10, &[(10, 99), (15, 9), (20, 100)], &[]),
+            (10, &[(15, 9), (20, 100)], &[]),
+            (10, &[(10, 100), (20, 100), (30, 9), (40, 9)], &[30, 40]),
+            (30, &[(20, 100), (30, 9)], &[30]),
+            (30, &[(30, 0), (40, 9)], &[40]),
+            // Another folder has taken the place of an empty log.
+            (30, &[(30, 9), (40, 9)], &[]),
+        ];
+        for (start, files, expected) in cases {
+            assert_eq!(left_over(start, files), expected, "{start}, {files:?}");
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! The folders and shared files that are [left over](crate::inspect::read_only::left_over) in a closed data directory.
+//!
+//! | Entry | Is left over if |
+//! |---|---|
+//! | The journal, `kseg-topics.changes`, and the files of unfinished deletions and replays | They are from a run that the marker has not ended |
+//! | A partition's folder | The closed state does not list it, and it was there when a copy replaced that state |
+//!
+//! A user can also copy a folder into a closed directory, so the times of the files show which came first. They also spare a
+//! large store a visit to each folder at each open. No record depends on them: a log is checked again at its first use, and a
+//! folder that they do not expose stays as it is.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use kseg_format::checkpoint::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::{Backend, Stat};
+use kseg_journal::internal::{CLAIM_NAME, FILE_NAMES};
+
+use super::files::Files;
+use super::rules::valid_topics;
+use super::{DirSnapshot, DirState, Folder, FolderState, Stamp};
+use crate::error::{Error, Result};
+use crate::files::config::seal;
+use crate::files::config::topic_changes::ChangeLog;
+use crate::files::manifest::{CopyManifest, Manifest, PartitionClaim, Stored, TopicClaim};
+use crate::files::partition_metadata::read_topic_id;
+use crate::inspect::read_only::lone::has_own_checkpoint;
+use crate::kafka::config::is_broker_dir;
+use crate::kafka::topic_name::DirKind;
+use crate::own_files::{BACKUP_MANIFEST, PENDING_PREFIX, TOPIC_CHANGES, deletion_marker};
+
+/// Returns whether a directory with a final manifest has the files of an open store, which its shutdown has not written.
+///
+/// An interrupted open or shutdown leaves `kseg-topics.changes` too, but nothing that contradicts the manifest.
+pub(super) fn has_other_run(files: &Files, stored: &Stored) -> Result<bool> {
+    let Some(changes) = files.changes.get()? else { return Ok(false) };
+    let manifest = &stored.manifest;
+
+    let has_later_seal = ChangeLog::parse_seal(changes) > Some(stored.sequence);
+    let has_journal = manifest.journal.is_none() && FILE_NAMES.iter().any(|name| files.has(name));
+    let has_other_topics = files.topics().is_ok_and(|(topics, log)| {
+        let is_claimed =
+            |(name, topic)| matches!(manifest.topics.get(name), Some(TopicClaim::Exact(own)) if own == topic);
+        let is_same = topics.0.len() == manifest.topics.len() && topics.0.iter().all(is_claimed);
+        !is_same && manifest.outdated_topics.is_none() && log.outdated_checksum().is_some()
+    });
+    Ok(has_later_seal || has_journal || has_other_topics)
+}
+
+/// Returns `claim` if it lists the segments of a closed log, and the log's checkpointed `start` and `end` are not ahead of it.
+///
+/// A claim can lag after a shutdown on a full disk, but that shutdown has also written the checkpoints.
+pub(crate) fn if_final(claim: &PartitionClaim, start: Offset, end: Offset) -> Option<&PartitionClaim> {
+    let is_current = start <= claim.offsets.start && end <= claim.offsets.end;
+    (claim.segments.is_some() && is_current).then_some(claim)
+}
+
+impl DirSnapshot {
+    /// Returns the contents of a partition as its directory's clean shutdown has recorded them.
+    ///
+    /// A claim from Kafka's checkpoints lists no segments.
+    pub fn final_claim(&self, partition: &TopicPartition) -> Option<PartitionClaim> {
+        let is_brokers = || is_broker_dir(|name| Ok(self.files.has(name)), self.marker()).unwrap_or(true);
+        if !self.is_closed() || is_brokers() || self.stored.manifest.unresolved.contains_key(partition) {
+            return None;
+        }
+
+        let start = self.checkpointed(LOG_STARTS, partition).unwrap_or_default();
+        let end = self.checkpointed(RECOVERY_POINTS, partition);
+        let claim = self.closed_manifest().and_then(|manifest| manifest.partitions.get(partition));
+        if let Some(claim) = claim.and_then(|claim| if_final(claim, start, end.unwrap_or_default()))
+            && (self.stored.is_sealed || end == Some(claim.offsets.end))
+        {
+            return Some(claim.clone());
+        }
+
+        let has_starts = self.files.has(LOG_STARTS) && self.checkpoint(LOG_STARTS).is_ok();
+        let start = start.max(claim.map_or(Offset::ZERO, |claim| claim.offsets.start));
+        has_starts.then_some(PartitionClaim { offsets: start..end?, segments: None })
+    }
+
+    /// Returns the manifest of a closed store. It is older than its seal after a copy that has left out the hidden marker.
+    fn closed_manifest(&self) -> Option<&Manifest> {
+        let Stored { manifest, is_sealed, is_damaged, is_valid, .. } = &self.stored;
+        if !self.is_closed() || !manifest.is_store {
+            return None;
+        }
+        if *is_damaged && *is_valid {
+            return self.files.manifest().ok().map(|stored| &*stored.manifest);
+        }
+        is_sealed.then_some(manifest)
+    }
+
+    /// Returns whether the directory is closed, and shows signs that its files were copied to where they are.
+    pub(crate) fn may_be_copied(&self) -> bool {
+        let (Some(marker), Some(root)) = (self.files.marker.stamp.stat(), self.files.listing.stamp.stat())
+        else {
+            return false;
+        };
+        let is_unopened_backup = self.files.has(BACKUP_MANIFEST)
+            && seal::parse(self.marker(), &[]) == Some(CopyManifest::SEQUENCE);
+        // The shutdown of a store changes the directory after it has written the marker.
+        let is_overwritten = self.stored.manifest.is_store && marker.modified > root.modified;
+
+        self.state == DirState::CopyOverOpen
+            || self.stored.is_damaged
+            || has_preserved_time(marker)
+            || is_overwritten
+            || is_unopened_backup
+    }
+
+    /// Finds the folders that are left over.
+    pub(super) fn with_left_over_folders(mut self, backend: &dyn Backend) -> Result<DirSnapshot> {
+        let (Some(manifest), true) = (self.closed_manifest(), self.may_be_copied()) else { return Ok(self) };
+
+        let mut names = BTreeSet::new();
+        // A reader of one partition needs no permission to list the directory.
+        for folder in self.folders().unwrap_or_default() {
+            let name = folder.partition.to_string();
+            let is_partition = folder.kind == DirKind::Current && folder.path.ends_with(&name);
+            if is_partition
+                && folder.state == FolderState::Present
+                && self.is_left_over(backend, manifest, &folder)?
+            {
+                names.insert(name);
+            }
+        }
+        self.left_over_folders = Arc::new(names);
+        Ok(self)
+    }
+
+    fn is_left_over(&self, backend: &dyn Backend, manifest: &Manifest, folder: &Folder) -> Result<bool> {
+        let partition = &folder.partition;
+        let is_registered = match manifest.topics.get(&partition.topic) {
+            _ if !self.stored.is_sealed => valid_topics(&self.files)?.0.contains_key(&partition.topic),
+            Some(TopicClaim::Exact(topic)) => partition.partition < topic.partitions,
+            claim => claim.is_some(),
+        };
+        let is_listed = is_registered
+            || manifest.partitions.contains_key(partition)
+            || self.checkpointed(RECOVERY_POINTS, partition).is_some();
+        if is_listed {
+            return Ok(false);
+        }
+
+        let stamps = [Stamp::of(backend, &folder.path)?, self.files.manifest.stamp, self.files.marker.stamp];
+        let [Some(own), Some(copied), Some(marker)] = stamps.map(|stamp| stamp.stat()) else {
+            return Ok(false);
+        };
+        if changed(own) > changed(copied) {
+            return Ok(false);
+        }
+
+        let id = match read_topic_id(backend, &folder.path) {
+            Err(Error::Io(error)) if error.is_resource_limit() => return Err(error.into()),
+            Err(_) => return Ok(false),
+            Ok(id) => id,
+        };
+        let Some(id) = id else { return Ok(!has_own_checkpoint(backend, &folder.path)) };
+
+        // The tool lists only the partitions that it opens, so the closed state can have a foreign folder of its own.
+        let is_of_closed_state = has_preserved_time(marker) && own.modified <= copied.modified;
+        Ok(manifest.deleted.contains(&id) || !is_of_closed_state)
+    }
+
+    /// Returns the names of the shared files and the folders that are left over. The file that reveals the former comes last.
+    pub fn left_over_names(&self) -> Vec<&str> {
+        let mut names = Vec::from_iter(self.left_over_folders.iter().map(String::as_str));
+        if self.state != DirState::CopyOverOpen {
+            return names;
+        }
+
+        let manifest = &self.stored.manifest;
+        let is_unfinished = |name: &&str| {
+            let is_pending = name.starts_with(PENDING_PREFIX) && manifest.unresolved.is_empty();
+            let is_deletion = name.starts_with(deletion_marker::PREFIX)
+                && manifest.topics.keys().any(|topic| deletion_marker::marks(name, topic));
+            (is_pending && !name.contains(".cut")) || is_deletion
+        };
+        let entries = self.files.entries().unwrap_or_default();
+        names.extend(entries.iter().filter_map(|entry| entry.name.to_str()).filter(is_unfinished));
+
+        if manifest.journal.is_none() {
+            names.extend(FILE_NAMES.into_iter().filter(|name| self.files.has(name)));
+        }
+        if manifest.outdated_topics.is_none() && self.files.has(TOPIC_CHANGES) {
+            names.push(TOPIC_CHANGES);
+        }
+        names
+    }
+
+    /// Returns whether the directory's journal files belong to another moment, or to a `Journaled`.
+    pub(crate) fn has_foreign_journal(&self) -> bool {
+        self.left_over_names().contains(&FILE_NAMES[0]) || self.check_not_journaled().is_err()
+    }
+
+    /// Fails if a `Journaled` has its journal here. A replay or a repair would discard the entries.
+    pub fn check_not_journaled(&self) -> Result<()> {
+        let has_journal = self.files.has(CLAIM_NAME) && FILE_NAMES.iter().any(|name| self.files.has(name));
+        if !has_journal || self.stored.manifest.is_store {
+            return Ok(());
+        }
+
+        let cause = "this is the directory of a `Journaled`, and not a data directory; use a directory of its own for each";
+        Err(Error::InvalidArgument { what: format!("{}: {cause}", self.root().display()) })
+    }
+}
+
+/// Returns whether a copy has set the modification time of a file that its writer never changes.
+fn has_preserved_time(file: Stat) -> bool {
+    changed(file) != file.modified
+}
+
+fn changed(file: Stat) -> SystemTime {
+    file.changed.unwrap_or(file.modified)
+}
