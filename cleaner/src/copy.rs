@@ -20,23 +20,74 @@ use crate::offset_map::OffsetMap;
 use crate::options::NullKey;
 use crate::reader::{ChunkStream, check_offsets};
 use crate::round::{Cleaner, RoundContext, millis};
+use crate::space::free_space;
 use crate::stats::RoundStats;
 use crate::tombstones::EarlierTombstones;
 use crate::transactions::Transactions;
 use crate::writer::{WriteCommand, WriteSink};
 
+/// The largest output without records that takes in the next group. It can make a segment exceed `segment.bytes` by that much.
+const CARRIED_MAX: u64 = 16 << 10;
+
 impl Cleaner {
-    /// Filters the next group of segments from `source` and sends the result to `writes`.
-    pub(crate) fn copy_group<'w>(
+    /// Filters the `groups` from `source` in order, and sends the results to `writes`.
+    ///
+    /// Without replicas, a group that keeps no record shares its output with the next one. A broker serves each fetch from one
+    /// segment, and clients give up after replies that have only empty batches.
+    pub(crate) fn copy_groups<'w>(
         &mut self,
         work: &RoundContext<'w>,
-        group: &'w [SealedSegment],
-        transactions: &mut Transactions,
+        mut segments: &'w [SealedSegment],
+        groups: Vec<usize>,
         source: &mut ChunkStream<'_>,
         writes: &mut WriteSink<'w>,
         stats: &mut RoundStats,
     ) -> Result<()> {
-        let (Some(first), Some(last)) = (group.first(), group.last()) else { return Ok(()) };
+        let log = work.log;
+        let mut transactions = Transactions::default();
+        let mut groups = groups.into_iter().peekable();
+
+        while let Some(mut end) = groups.next() {
+            let base = segments[0].base_offset();
+            let before = *stats;
+            let gapless = log.forbids_gaps().then(|| Gapless::new(log, base));
+            let mut output = Output { writes, gapless };
+            output.writes.submit(WriteCommand::Begin { base })?;
+            self.copy_group(work, &segments[..end], &mut transactions, source, &mut output, stats)?;
+
+            while output.gapless.is_some()
+                && stats.records_written == before.records_written
+                && stats.bytes_written - before.bytes_written <= CARRIED_MAX
+                && let Some(count) = groups.next_if(|&count| has_room(work, &segments[end..][..count]))
+            {
+                let group = &segments[end..][..count];
+                self.copy_group(work, group, &mut transactions, source, &mut output, stats)?;
+                end += count;
+            }
+
+            let replaced = segments.split_off(..end).expect("the groups cover the segments");
+            let last = &replaced[end - 1];
+            if let Some(gapless) = output.gapless.filter(|_| work.write) {
+                writes.submit(WriteCommand::Batches(gapless.finish(last.end_offset()).freeze()))?;
+            }
+
+            stats.segments_written += u64::from(!work.write);
+            writes.submit(WriteCommand::Complete { replaced, modified: last.segment().modified()? })?;
+        }
+        writes.submit(WriteCommand::Last)
+    }
+
+    /// Filters the next group of segments from `source` into `output`.
+    fn copy_group(
+        &mut self,
+        work: &RoundContext<'_>,
+        group: &[SealedSegment],
+        transactions: &mut Transactions,
+        source: &mut ChunkStream<'_>,
+        output: &mut Output<'_, '_>,
+        stats: &mut RoundStats,
+    ) -> Result<()> {
+        let Output { writes, gapless } = output;
         let log = work.log;
         let producers = log.last_records_of_producers();
         *self.filter.options_mut() = FilterOptions {
@@ -45,10 +96,7 @@ impl Cleaner {
             decompressed_limit: self.options.decompressed_limit,
             output_limit: self.options.io_buffer_bytes,
         };
-        let modified = last.segment().modified()?;
-        writes.submit(WriteCommand::Begin { base: first.base_offset(), modified })?;
         let mut out = BytesMut::new();
-        let mut gapless = log.forbids_gaps().then(|| Gapless::new(log, first.base_offset()));
         for sealed in group {
             // Cover the whole segment, even past the end of the map, so the new transaction index is
             // complete.
@@ -116,7 +164,7 @@ impl Cleaner {
                         continue;
                     }
                     if work.write {
-                        let batches = match &mut gapless {
+                        let batches = match gapless {
                             Some(gapless) => gapless.close_gaps(&out.split()).freeze(),
                             None => out.split().freeze(),
                         };
@@ -135,14 +183,24 @@ impl Cleaner {
                 log.release_idle_segments()?;
             }
         }
-        if let Some(gapless) = gapless.filter(|_| work.write) {
-            writes.submit(WriteCommand::Batches(gapless.finish(last.end_offset()).freeze()))?;
-        }
 
         stats.segments_read += group.len() as u64;
-        stats.segments_written += u64::from(!work.write);
-        writes.submit(WriteCommand::Complete(group))
+        Ok(())
     }
+}
+
+/// The destination of the groups that become one segment.
+struct Output<'o, 'w> {
+    writes: &'o mut WriteSink<'w>,
+    gapless: Option<Gapless>,
+}
+
+/// Returns whether the disk can take a copy of `group` before a swap frees the segments before it.
+fn has_room(work: &RoundContext<'_>, group: &[SealedSegment]) -> bool {
+    let copied = group.iter().filter(|sealed| !work.obsolete.contains_key(&sealed.base_offset()));
+    let size: u64 = copied.map(SealedSegment::size).sum();
+
+    size == 0 || free_space(work.log).is_none_or(|free| free / 2 >= size.max(work.log.compaction_space()))
 }
 
 fn rebuild_error(error: FilterError, path: &Path, at: u64) -> Error {

@@ -8,6 +8,8 @@
 //! | Has no producer and is in the same output | Its last offset is raised | Its checksum is computed again |
 //! | Any other | An empty batch follows it | 61 bytes |
 //!
+//! A segment that would have only empty batches is [merged](crate::copy) into the next one.
+//!
 //! The log of a replica or a broker keeps its gaps, and gets the same bytes as from Kafka's cleaner.
 
 use bytes::BytesMut;

@@ -34,8 +34,7 @@ use crate::space::free_space;
 use crate::stats::RoundStats;
 use crate::sync::{Instant, scope};
 use crate::tombstones::EarlierTombstones;
-use crate::transactions::Transactions;
-use crate::writer::{WriteCommand, WriteSink};
+use crate::writer::WriteSink;
 
 /// Callbacks that cancel or throttle a compaction round.
 pub trait Pace {
@@ -346,7 +345,7 @@ impl Cleaner {
             let threads = parallel.then_some(threads);
             let mut writes = rewrite.map_or(WriteSink::Discard, |rewrite| WriteSink::to(threads, rewrite));
             let mut source = ChunkStream::of(threads, &read, None, size);
-            let done = self.copy(&work, copied, groups, &mut source, &mut writes, &mut stats);
+            let done = self.copy_groups(&work, copied, groups, &mut source, &mut writes, &mut stats);
             drop(source);
             // Wait for the writer even if copying failed.
             let swapped = writes.end();
@@ -391,26 +390,6 @@ impl Cleaner {
             }
         }
         Ok(false)
-    }
-
-    /// Copies each group in order.
-    fn copy<'w>(
-        &mut self,
-        work: &RoundContext<'w>,
-        copied: &'w [SealedSegment],
-        groups: Vec<usize>,
-        source: &mut ChunkStream<'_>,
-        writes: &mut WriteSink<'w>,
-        stats: &mut RoundStats,
-    ) -> Result<()> {
-        let mut transactions = Transactions::default();
-        let mut start = 0;
-        for count in groups {
-            let group = &copied[start..start + count];
-            start += count;
-            self.copy_group(work, group, &mut transactions, source, writes, stats)?;
-        }
-        writes.submit(WriteCommand::Last)
     }
 
     /// Returns the time limit for legacy (magic 0 and 1) tombstones. Segments not modified after it lose

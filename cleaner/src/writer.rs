@@ -23,13 +23,13 @@ const QUEUE_CAPACITY: usize = 4;
 /// A command for the writer. Each group sends them in this order.
 pub(crate) enum WriteCommand<'g> {
     /// Starts the copy of a group.
-    Begin { base: Offset, modified: Option<SystemTime> },
+    Begin { base: Offset },
     /// Lists the aborted transactions that end in the next batches.
     Aborted(Vec<AbortedTransaction>),
     /// Appends batches to the copy.
     Batches(Bytes),
-    /// Finishes the copy that replaces these segments.
-    Complete(&'g [SealedSegment]),
+    /// Finishes the copy that replaces these segments, and gives it that modification time.
+    Complete { replaced: &'g [SealedSegment], modified: Option<SystemTime> },
     /// Ends the round and swaps in all finished copies.
     Last,
 }
@@ -128,15 +128,15 @@ impl<'l> Writer<'l> {
 
     fn take(&mut self, command: WriteCommand<'_>) -> Result<()> {
         match (command, &mut self.output) {
-            (WriteCommand::Begin { base, modified }, _) => {
-                self.output = Some(Output::begin(self.rewrite, base, modified)?);
+            (WriteCommand::Begin { base }, _) => {
+                self.output = Some(Output::begin(self.rewrite, base)?);
             }
             (WriteCommand::Aborted(ended), Some(output)) => output.aborted.extend(ended),
             (WriteCommand::Batches(batches), Some(output)) => output.write(batches)?,
-            (WriteCommand::Complete(group), output) => {
+            (WriteCommand::Complete { replaced, modified }, output) => {
                 if let Some(output) = output.take() {
-                    self.complete.1.extend(output.finish()?);
-                    self.complete.0.extend_from_slice(group);
+                    self.complete.1.extend(output.finish(modified)?);
+                    self.complete.0.extend_from_slice(replaced);
                 }
                 if self.is_swap_due() {
                     self.swap_in()?;
@@ -177,17 +177,17 @@ impl<'l> Writer<'l> {
 /// The output segments of a group. A new one starts when an index fills or a relative offset overflows.
 struct Output<'l> {
     rewrite: &'l Rewrite<'l>,
-    modified: Option<SystemTime>,
     into: Replacement,
-    finished: Vec<Finished>,
+    /// The earlier segments, which are full.
+    full: Vec<Replacement>,
     /// Aborted transactions whose marker has not been written yet.
     aborted: Vec<AbortedTransaction>,
 }
 
 impl<'l> Output<'l> {
-    fn begin(rewrite: &'l Rewrite<'l>, base: Offset, modified: Option<SystemTime>) -> Result<Output<'l>> {
+    fn begin(rewrite: &'l Rewrite<'l>, base: Offset) -> Result<Output<'l>> {
         let into = rewrite.begin_replacement(base)?;
-        Ok(Output { rewrite, modified, into, finished: Vec::new(), aborted: Vec::new() })
+        Ok(Output { rewrite, into, full: Vec::new(), aborted: Vec::new() })
     }
 
     fn write(&mut self, mut batches: Bytes) -> Result<()> {
@@ -227,15 +227,15 @@ impl<'l> Output<'l> {
             // The segment is empty because its base offset is too far below the first batch.
             full.discard()?;
         } else {
-            self.finished.push(full.finish(self.modified)?);
+            self.full.push(full);
         }
         Ok(())
     }
 
-    fn finish(mut self) -> Result<Vec<Finished>> {
+    fn finish(mut self, modified: Option<SystemTime>) -> Result<Vec<Finished>> {
         self.write_aborted(Offset::new(i64::MAX))?;
-        self.finished.push(self.into.finish(self.modified)?);
-        Ok(self.finished)
+        self.full.push(self.into);
+        self.full.into_iter().map(|segment| Ok(segment.finish(modified)?)).collect()
     }
 
     fn last_offset(&self, batches: &[u8]) -> Result<Offset> {

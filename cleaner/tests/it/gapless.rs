@@ -145,3 +145,65 @@ fn a_compacted_segment_cannot_lose_its_last_batch_unnoticed() {
 
     assert!(matches!(open(&disk), Err(Error::Lost { .. })));
 }
+
+/// Opens a log whose segments are too large to be merged by their size.
+fn open_with_full_segments(disk: &Arc<PowerLoss>) -> Log {
+    let config = LogConfig::from_pairs([("cleanup.policy", "compact"), ("internal.segment.bytes", "120")]);
+    let options = OpenOptions { config: config.unwrap(), ..OpenOptions::new(disk.clone()) };
+    Log::open_unreplicated(DIR, options).unwrap()
+}
+
+/// Compacts `log`, and returns the base offsets of its sealed segments.
+fn bases_after_compaction(log: &Log) -> Vec<i64> {
+    log.roll(None).unwrap();
+    log.sync().unwrap();
+    compact(log).unwrap();
+
+    log.sealed_segments().unwrap().0.iter().map(|sealed| sealed.base_offset().get()).collect()
+}
+
+#[test]
+fn compaction_leaves_no_segment_without_records() {
+    let disk = Arc::new(PowerLoss::new());
+    let log = open_with_full_segments(&disk);
+    for offset in 0..30 {
+        put(&log, &if KEPT.contains(&offset) { offset.to_string() } else { "replaced".to_owned() });
+    }
+    assert_eq!(log.sealed_segments().unwrap().0.len(), 29);
+
+    // Each segment ends with its record.
+    assert_eq!(bases_after_compaction(&log), [0, 3, 4, 10, 18, 21, 28]);
+
+    put(&log, "3");
+    put(&log, "17");
+    assert_eq!(bases_after_compaction(&log), [0, 3, 10, 21, 28, 30, 31]);
+
+    log.close().unwrap();
+    assert_eq!(offsets(&open(&disk).unwrap(), 0), [2, 9, 20, 27, 29, 30, 31]);
+    let report = Verifier::new(&*disk).partition(Path::new(DIR)).unwrap();
+    assert!(report.findings.is_empty(), "{:?}", report.findings);
+}
+
+#[test]
+fn existing_segments_without_records_join_the_next_one() {
+    let disk = Arc::new(PowerLoss::new());
+    let log = open_with_full_segments(&disk);
+    (0..5).for_each(|_| put(&log, "replaced"));
+    log.sync().unwrap();
+
+    for sealed in log.sealed_segments().unwrap().0 {
+        let base_offset = sealed.base_offset();
+        let leader_epoch = Some(LeaderEpoch::new(0));
+        let mut batch = BytesMut::new();
+        RecordBatchBuilder::new(BatchOptions { base_offset, leader_epoch, ..BatchOptions::default() })
+            .finish_empty(&mut batch, base_offset, None)
+            .unwrap();
+
+        let empty = log.begin_replacement(base_offset).unwrap();
+        empty.append(base_offset, batch.freeze()).unwrap();
+        log.replace_segments(&[sealed], &[empty.finish(None).unwrap()]).unwrap();
+    }
+
+    assert_eq!(bases_after_compaction(&log), [0]);
+    assert_eq!(offsets(&log, 0), [4]);
+}
