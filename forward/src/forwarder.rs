@@ -112,7 +112,8 @@ impl Forwarder {
     /// Also sends the records that the retention of the cluster's topic deletes at once, instead of stopping their partition.
     ///
     /// By default, a partition stops at a record that is older than `retention.ms`, and is refused if its unsent records exceed
-    /// `retention.bytes` plus one segment. It does not stop at records that are past the store's own limits too.
+    /// `retention.bytes` plus one segment, which `segment.ms` can end early. It does not stop at records that are past the store's own
+    /// limits too.
     pub fn send_expired(mut self, send: bool) -> Forwarder {
         self.settings.send_expired = send;
         self

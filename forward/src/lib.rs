@@ -23,6 +23,7 @@ mod pace;
 mod plan;
 mod progress;
 mod progress_log;
+mod retention;
 mod settings;
 mod shared;
 mod skipped;

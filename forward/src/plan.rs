@@ -1,6 +1,5 @@
 //! The settings of a new topic, and the limits and risks that follow from those of an existing one.
 
-use std::ops::Range;
 use std::time::UNIX_EPOCH;
 
 use crate::client::Config;
@@ -21,11 +20,8 @@ const OPTIONAL: [&str; 8] = [
     "segment.bytes",
     "segment.ms",
 ];
-/// The smallest `segment.bytes` that a broker accepts, and its default.
+/// The smallest `segment.bytes` that a broker accepts.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
-const SEGMENT_BYTES_DEFAULT: u64 = 1 << 30;
-/// The default of `max.message.bytes`.
-const MESSAGE_BYTES_DEFAULT: u64 = (1 << 20) + 12;
 
 /// Returns the source's settings that apply to its copy. They leave nothing that can drop records to the cluster.
 fn copied(source: &Config, settings: &Settings) -> Config {
@@ -99,69 +95,12 @@ pub(crate) fn has_policy(config: &Config, policy: &str) -> bool {
 }
 
 /// Returns a limit of a topic's retention, unless the topic deletes nothing by it.
-fn kept(config: &Config, key: &str) -> Option<u64> {
+pub(crate) fn kept(config: &Config, key: &str) -> Option<u64> {
     if has_policy(config, "delete") { limit(config, key) } else { None }
 }
 
-fn has_append_time(config: &Config) -> bool {
+pub(crate) fn has_append_time(config: &Config) -> bool {
     config.get("message.timestamp.type").is_some_and(|kind| kind == "LogAppendTime")
-}
-
-/// The limits beyond which the cluster's topic would delete records at once, against the user's wishes.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Retention {
-    ms: Option<u64>,
-    /// The age from which the source deletes a record itself.
-    source_ms: Option<u64>,
-    /// The size from which a partition can lose its first segment, and that of the largest record.
-    pub(crate) bytes: Option<u64>,
-    pub(crate) record_bytes: u64,
-}
-
-impl Retention {
-    /// `open_store` has the settings of the source's topic if this process applies its retention.
-    ///
-    /// A store frees whole segments, so its oldest records are usually past its own limits. Stopping at those would
-    /// keep back all newer ones, until they expire too.
-    pub(crate) fn new(target: &Config, open_store: Option<&Config>, settings: &Settings) -> Retention {
-        if settings.send_expired {
-            return Retention::default();
-        }
-        let source = open_store.map(|config| {
-            let mut config = config.clone();
-            config.entry("cleanup.policy".to_owned()).or_insert_with(|| "delete".to_owned());
-            config
-        });
-        let of_source = |key| kept(source.as_ref()?, key);
-
-        // The size of compressed records is not known in advance.
-        let is_compressed = |config: &Config| {
-            let codec = config.get("compression.type");
-            codec.is_some_and(|codec| !["producer", "uncompressed", "none"].contains(&codec.as_str()))
-        };
-        let mut bytes = kept(target, "retention.bytes");
-        let is_bounded = of_source("retention.bytes").zip(bytes).is_some_and(|(own, other)| own <= other);
-        if is_bounded || is_compressed(target) || is_compressed(&settings.client) {
-            bytes = None;
-        }
-
-        // A segment rolls before the batch that would not fit.
-        let record_bytes = limit(target, "max.message.bytes").unwrap_or(MESSAGE_BYTES_DEFAULT);
-        let segment_bytes =
-            limit(target, "segment.bytes").unwrap_or(SEGMENT_BYTES_DEFAULT).saturating_sub(record_bytes);
-        Retention {
-            record_bytes,
-            ms: if has_append_time(target) { None } else { kept(target, "retention.ms") },
-            source_ms: of_source("retention.ms"),
-            bytes: bytes.map(|bytes| bytes.saturating_add(segment_bytes)),
-        }
-    }
-
-    /// Returns the timestamps of the records that must not be sent now.
-    pub(crate) fn expired(&self, now_ms: u64) -> Range<i64> {
-        let oldest = |ms: Option<u64>| ms.map_or(0, |ms| now_ms.saturating_sub(ms).cast_signed());
-        oldest(self.source_ms)..oldest(self.ms)
-    }
 }
 
 /// The oldest and the newest timestamp that a topic accepts.

@@ -57,6 +57,8 @@ pub struct Topic {
     pub partitions: u32,
     /// The settings that are known and are not Kafka's defaults.
     pub config: BTreeMap<String, String>,
+    /// The default of `retention.ms`, if it is known to apply. A new topic does not get it.
+    pub default_retention_ms: Option<u64>,
     /// The partitions that the source has.
     pub feeds: BTreeMap<u32, Box<dyn Feed>>,
     /// Messages for the user.

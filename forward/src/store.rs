@@ -57,7 +57,7 @@ impl Source for OpenStore {
         };
         let feeds: BTreeMap<_, _> = topic.partitions().into_iter().map(feed).collect();
         let partitions = feeds.last_key_value().map_or(0, |(last, _)| last + 1);
-        Ok(Some(Topic { partitions, config, feeds, warnings: Vec::new() }))
+        Ok(Some(Topic { partitions, config, default_retention_ms: None, feeds, warnings: Vec::new() }))
     }
 
     fn positions(&mut self) -> Result<Positions, String> {

@@ -120,7 +120,8 @@ impl Local {
         )
     }
 
-    fn config(&mut self, name: &str) -> Result<BTreeMap<String, String>> {
+    /// Returns the [`Topic::config`] and the [`Topic::default_retention_ms`].
+    fn config(&mut self, name: &str) -> Result<(BTreeMap<String, String>, Option<u64>)> {
         let resolver = match &self.resolver {
             Some(resolver) => resolver,
             None => self.resolver.insert(ConfigResolver::read(
@@ -138,7 +139,10 @@ impl Local {
         let own = known.filter(|&(key, (value, origin))| {
             origin != ConfigOrigin::Default || (key == "retention.ms" && value == "-1")
         });
-        Ok(own.map(|(key, (value, _))| (key.to_owned(), value.to_owned())).collect())
+        let config = own.map(|(key, (value, _))| (key.to_owned(), value.to_owned())).collect();
+
+        let default = resolved.get("retention.ms").filter(|&(_, origin)| origin == ConfigOrigin::Default);
+        Ok((config, default.and_then(|(ms, _)| ms.parse().ok())))
     }
 }
 
@@ -167,7 +171,8 @@ impl Source for Local {
     }
 
     fn open(&mut self, name: &str, _: &str) -> Result<Option<Topic>, String> {
-        let (entry, config) = (self.listing.topics[name].clone(), self.config(name).map_err(text)?);
+        let entry = self.listing.topics[name].clone();
+        let (config, default_retention_ms) = self.config(name).map_err(text)?;
         let in_cluster = self.node.as_ref().and_then(|node| node.partition_count(entry.id));
         let (partitions, mut warnings) = (in_cluster.unwrap_or(0).max(entry.partitions), Vec::new());
         if partitions > TopicConfig::MAX_PARTITIONS {
@@ -211,7 +216,7 @@ impl Source for Local {
         if self.is_broker && in_cluster.is_none() {
             warnings.push(format!("{name}: its partition count and settings are unknown; pass --server-properties or --metadata-dir"));
         }
-        Ok(Some(Topic { partitions, config, feeds, warnings }))
+        Ok(Some(Topic { partitions, config, default_retention_ms, feeds, warnings }))
     }
 
     fn positions(&mut self) -> Result<Positions, String> {
@@ -320,7 +325,13 @@ impl Source for Remote {
         if self.contents.topics.iter().filter(|other| other.name == name).count() > 1 {
             warnings.push(format!("{name}: earlier topics of this name are not sent; see `kseg archive ls`"));
         }
-        Ok(Some(Topic { partitions, config: topic.config.clone(), feeds, warnings }))
+        Ok(Some(Topic {
+            partitions,
+            config: topic.config.clone(),
+            default_retention_ms: None,
+            feeds,
+            warnings,
+        }))
     }
 
     fn partition_count(&self, name: &str) -> u32 {

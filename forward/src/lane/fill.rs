@@ -11,6 +11,7 @@ use crate::error::Stop;
 use crate::pace::MEMORY_MAX;
 use crate::plan;
 use crate::progress::timestamp;
+use crate::retention::Expired;
 use crate::source::{Fault, first_record, offset_of};
 use crate::sync::Instant;
 
@@ -24,6 +25,7 @@ const PROBE_RECORDS: usize = 10_000;
 const NO_KEY: &str = "the record has no key, and the cluster's topic is compacted";
 const EXPIRED: &str = "the record is older than the topic's retention.ms, so the cluster would delete it at once; \
                        raise that limit in the cluster, or allow it with --send-expired or send_expired";
+const OVERDUE: &str = "the oldest records are past retention.ms in both the source and the cluster, which may delete them at once";
 
 /// The records that have been queued since the last flush.
 pub(crate) struct Round {
@@ -80,8 +82,8 @@ pub(super) fn sizes(record: &Record<'_>) -> (usize, usize) {
 }
 
 /// Returns the cause if a record cannot be sent, as far as that is known without the cluster.
-fn flaw(record: &Record<'_>, needs_key: bool, expired: &Range<i64>) -> Option<&'static str> {
-    if expired.contains(&timestamp(record)) {
+fn flaw(record: &Record<'_>, needs_key: bool, expired: &Expired) -> Option<&'static str> {
+    if expired.stops(timestamp(record)) {
         return Some(EXPIRED);
     }
     if needs_key && record.key().is_none() {
@@ -147,7 +149,8 @@ impl Lane {
         };
         let (bytes_before, count_before) = (round.bytes, round.queued.len());
         let mut deadline = None;
-        let expired = self.retention.expired(plan::now_ms());
+        let expired = self.expired();
+        let mut warns_of_overdue = self.retention.needs_kept_record();
 
         while self.is_active() && !self.is_idle {
             if client.now() > round.deadline {
@@ -186,6 +189,10 @@ impl Lane {
                     context.shared.warn(format!(
                         "{topic}: the timestamp 0 is sent as 1, because the client reserves it"
                     ));
+                }
+                if warns_of_overdue && expired.contains(timestamp(record)) {
+                    context.shared.warn(format!("{topic}: {OVERDUE}"));
+                    warns_of_overdue = false;
                 }
 
                 pending.advance(record);
@@ -275,7 +282,7 @@ impl Lane {
         let limit = |key| plan::limit(target?, key);
         let bytes_max = limit("max.message.bytes");
         let timestamps = target.map(|config| plan::TimestampLimits::new(config, plan::now_ms()));
-        let expired = self.retention.expired(plan::now_ms());
+        let expired = self.expired();
         self.verify(context);
 
         let mut count = 0;

@@ -1,6 +1,7 @@
 //! A store, and a forwarder that the test advances step by step.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::rc::Rc;
@@ -15,6 +16,7 @@ use crate::error::{ErrorKind, Result};
 use crate::ledger::Membership;
 use crate::settings::Settings;
 use crate::shared::{Request, Shared};
+use crate::source::{Positions, Source, Topic};
 use crate::status::Status;
 use crate::store::OpenStore;
 use crate::worker::Worker;
@@ -54,6 +56,27 @@ pub(super) fn fill(store: &Store, topic: &str, numbers: Range<u64>) -> Partition
     partition
 }
 
+/// A store that appears as a directory, whose retention may not be running.
+struct Directory(OpenStore);
+
+impl Source for Directory {
+    fn id(&self) -> Option<String> {
+        self.0.id()
+    }
+
+    fn topics(&mut self, is_wanted: &dyn Fn(&str) -> bool) -> Result<BTreeMap<String, String>, String> {
+        self.0.topics(is_wanted)
+    }
+
+    fn open(&mut self, name: &str, id: &str) -> Result<Option<Topic>, String> {
+        self.0.open(name, id)
+    }
+
+    fn positions(&mut self) -> Result<Positions, String> {
+        self.0.positions()
+    }
+}
+
 pub(super) struct Device {
     pub(super) store: Store,
     pub(super) settings: Settings,
@@ -61,6 +84,8 @@ pub(super) struct Device {
     pub(super) keeps_ledger: bool,
     /// Whether the source has an id. A directory that only tools have written has none.
     pub(super) has_id: bool,
+    /// Whether the forwarder knows that the store is open. The tool only reads a directory.
+    pub(super) is_open: bool,
     cluster: SharedCluster,
     shared: Arc<Shared>,
     /// `None` after a kill or the end.
@@ -79,6 +104,7 @@ impl Device {
             link: Rc::default(),
             keeps_ledger: true,
             has_id: true,
+            is_open: true,
             cluster: cluster.clone(),
             worker: None,
             result: None,
@@ -96,7 +122,9 @@ impl Device {
         }
         let ledger = Membership::join(&source, &self.settings, may_write).unwrap();
         let client = Simulated::new(self.cluster.clone(), self.link.clone());
-        Worker::new(self.shared.clone(), Box::new(client), Box::new(source), ledger).unwrap()
+        let source: Box<dyn Source> =
+            if self.is_open { Box::new(source) } else { Box::new(Directory(source)) };
+        Worker::new(self.shared.clone(), Box::new(client), source, ledger).unwrap()
     }
 
     /// Starts a forwarder, and kills the last one.

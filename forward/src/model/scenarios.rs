@@ -337,6 +337,69 @@ fn records_that_an_open_store_is_about_to_delete_stop_nothing() {
     assert_has(&cluster, "t", 0..2);
 }
 
+/// Appends a record of 1,000 bytes for each age in hours to the topic `t`, which gets `config`.
+fn append_aged(store: &Store, config: TopicConfig, hours: impl IntoIterator<Item = u64>) {
+    let now = SystemTime::now();
+    let aged =
+        |(number, hours): (u64, u64)| record(number, 1000).timestamp(now - Duration::from_secs(hours * 3600));
+
+    let partition = store.topic_with("t", config).unwrap().partition(0).unwrap();
+    partition.append_all((0..).zip(hours).map(aged)).unwrap().wait().unwrap();
+}
+
+#[test]
+fn a_directory_sends_the_expired_records_that_its_segments_explain() {
+    const DAY: u64 = 24;
+    for (ages, is_sent) in [
+        ([8 * DAY, 6 * DAY, 0], true),
+        // The directory was closed three days ago.
+        ([17 * DAY, 10 * DAY, 3 * DAY], true),
+        // The cluster would keep nothing of an old backup.
+        ([10 * DAY, 9 * DAY, 8 * DAY], false),
+        // Retention never ran.
+        ([100 * DAY, 6 * DAY, 0], false),
+    ] {
+        let (cluster, store, mut device) = setup();
+        device.is_open = false;
+        append_aged(&store, TopicConfig::new().set("retention.ms", 604_800_000), ages);
+
+        assert_eq!(device.finish(), if is_sent { Ok(()) } else { Err(Incomplete) }, "{ages:?}");
+        assert_has(&cluster, "t", 0..if is_sent { 3 } else { 0 });
+        assert_eq!(device.reports("in both the source and the cluster"), is_sent);
+        assert_eq!(device.dry_run().is_ok(), is_sent);
+    }
+}
+
+#[test]
+fn the_size_limit_counts_segments_that_roll_by_time() {
+    for (hours_apart, time_type, source_bytes, is_sent) in [
+        (0, "CreateTime", -1, true),
+        (24, "CreateTime", -1, false),
+        (24, "LogAppendTime", -1, true),
+        // The first segment of the source explains the excess, or does not.
+        (3, "CreateTime", 40_000, true),
+        (24, "CreateTime", 40_000, false),
+    ] {
+        let (cluster, store, mut device) = setup();
+        device.is_open = false;
+        let config = [
+            ("cleanup.policy", "delete"),
+            ("retention.bytes", "40000"),
+            ("message.timestamp.type", time_type),
+        ];
+        cluster.borrow_mut().create("t", 1, &config);
+        let ages = (0..100).rev().map(|number| number * hours_apart);
+        append_aged(&store, TopicConfig::new().set("retention.bytes", source_bytes), ages);
+
+        assert_eq!(
+            device.finish(),
+            if is_sent { Ok(()) } else { Err(Refused) },
+            "{hours_apart} {source_bytes}"
+        );
+        assert_has(&cluster, "t", 0..if is_sent { 100 } else { 0 });
+    }
+}
+
 #[test]
 fn a_backlog_beyond_the_size_limit_waits_until_the_limit_is_raised() {
     let (cluster, store, mut device) = setup();

@@ -163,7 +163,8 @@ impl Worker {
 
         opened.warnings.into_iter().for_each(|warning| self.shared.warn(warning));
         self.lanes.extend(feeds.into_iter().map(|(index, feed)| Lane::new(name, &id, index, feed, stage)));
-        self.topics.insert(name.to_owned(), Topic::new(id, opened.partitions, count, opened.config));
+        let topic = Topic::new(id, opened.partitions, count, opened.config, opened.default_retention_ms);
+        self.topics.insert(name.to_owned(), topic);
         Ok(())
     }
 }

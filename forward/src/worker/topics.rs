@@ -7,7 +7,8 @@ use super::Worker;
 use crate::client::{Config, Described, Layout, NewTopic};
 use crate::error::Stop;
 use crate::lane::HaltKind;
-use crate::plan::{self, Retention};
+use crate::plan;
+use crate::retention::Retention;
 use crate::settings::Settings;
 use crate::status::TopicPlan;
 
@@ -24,6 +25,7 @@ pub(super) struct Topic {
     /// The value of `Source::partition_count` when the topic was opened.
     pub(super) listed_partitions: u32,
     config: Config,
+    default_retention_ms: Option<u64>,
     /// The cluster's topic at the last survey, and its settings if the client may read them.
     pub(super) target: Option<Described>,
     pub(super) target_config: Option<Config>,
@@ -32,16 +34,32 @@ pub(super) struct Topic {
 }
 
 impl Topic {
-    pub(super) fn new(id: String, partitions: u32, listed_partitions: u32, config: Config) -> Topic {
+    pub(super) fn new(
+        id: String,
+        partitions: u32,
+        listed_partitions: u32,
+        config: Config,
+        default_retention_ms: Option<u64>,
+    ) -> Topic {
         Topic {
             id,
             partitions,
             listed_partitions,
             config,
+            default_retention_ms,
             target: None,
             target_config: None,
             is_reported: false,
         }
+    }
+
+    /// Returns the limits of the cluster's topic, if they are known.
+    fn retention(&self, is_open_store: bool, settings: &Settings) -> Option<Retention> {
+        let target = self.target_config.as_ref()?;
+        let mut source = self.config.clone();
+        source.extend(self.default_retention_ms.map(|ms| ("retention.ms".to_owned(), ms.to_string())));
+
+        Some(Retention::new(target, source, is_open_store, self.batch_bytes(settings) as u64, settings))
     }
 
     fn batch_bytes(&self, settings: &Settings) -> usize {
@@ -292,12 +310,11 @@ impl Worker {
         for lane in self.lanes.iter_mut().filter(|lane| names.contains(&lane.topic)) {
             let topic = &self.topics[&lane.topic];
             let target = topic.target_config.as_ref();
-            let open_store = self.source.store().is_some().then_some(&topic.config);
+            let is_open_store = self.source.store().is_some();
 
             lane.batch_bytes = topic.batch_bytes(settings);
             lane.needs_key = target.is_some_and(|config| plan::has_policy(config, "compact"));
-            lane.retention =
-                target.map(|config| Retention::new(config, open_store, settings)).unwrap_or_default();
+            lane.retention = topic.retention(is_open_store, settings).unwrap_or_default();
             lane.check_backlog();
 
             if !topic.is_reported && (topic.layout().is_some() || created.contains_key(lane.topic.as_str())) {
