@@ -10,6 +10,7 @@ use kseg_format::Uuid;
 use kseg_io_backends::StdBackend;
 use kseg_log::config::{ConfigOrigin, ConfigResolver, ConfigSources, ResolvedConfig};
 use kseg_log::directory::{Topic, TopicSurvey};
+use kseg_log::internal::inspect::DirSnapshot;
 use kseg_log::{LogConfig, LogDir, LogDirOptions};
 use kseg_store::TopicConfig;
 use serde_json::json;
@@ -115,7 +116,7 @@ enum Action {
         #[arg(long)]
         write: bool,
     },
-    /// Deletes a topic and the folders of its partitions
+    /// Deletes a topic and the folders of its partitions. Outside a broker's directory, an interruption leaves it whole or gone
     Delete {
         /// The data directory
         #[arg(value_name = "DATA")]
@@ -199,7 +200,13 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
         Action::Delete { dir, topic, write } => {
             allowed("delete", dir, *write)?;
             let is_archived = is_offloaded(dir, topic);
-            change(dir, sources, Access::Write, |open| open.delete_topic(topic))?;
+            // The open finishes an interrupted deletion.
+            let is_resumed =
+                DirSnapshot::load(&StdBackend::new(), dir).is_ok_and(|dir| dir.is_being_deleted(topic));
+            change(dir, sources, Access::Write, |open| match open.delete_topic(topic) {
+                Err(kseg_log::Error::Topic { .. }) if is_resumed => Ok(()),
+                deleted => deleted,
+            })?;
             errln!("kseg: deleted topic {topic}");
             if is_archived {
                 errln!(

@@ -5,7 +5,6 @@ use kseg_log::TopicPartition;
 use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::internal::cluster::NodeAssignment;
 use kseg_log::internal::inspect::DirSnapshot;
-use kseg_log::internal::own_files::deletion_marker;
 use kseg_store::TopicConfig;
 
 use super::{AppendArgs, split_partition_path};
@@ -36,28 +35,6 @@ pub(super) fn refuse_internal_topic(
                 args.dir.display()
             )));
         }
-    }
-    Ok(())
-}
-
-/// Refuses a topic that the store deletes when it is next opened, together with any appended records.
-///
-/// Removes the marker of a finished deletion, as a store does. It would hide a new topic without an id from readers.
-pub(super) fn refuse_deleted_topic(data: &DataDir, partition: &TopicPartition) -> Result<()> {
-    let (disk, dir, topic) = (StdBackend::new(), data.dir.path(), &partition.topic);
-    let snapshot = DirSnapshot::load(&disk, dir)?;
-    let files = snapshot.entries()?.iter().filter_map(|entry| entry.name.to_str());
-
-    for marker in files.filter(|file| deletion_marker::marks(file, topic)) {
-        if data.dir.topic(topic)?.is_some_and(|entry| deletion_marker::name(topic, entry.id) == marker) {
-            let cause = format!(
-                "a restore or deletion of topic {topic} was interrupted; repeat the restore, or run `kseg topics delete`"
-            );
-            return Err(Error::invalid(dir, cause));
-        }
-
-        disk.names().remove(&dir.join(marker))?;
-        disk.names().sync_dir(dir)?;
     }
     Ok(())
 }

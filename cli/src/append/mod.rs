@@ -271,7 +271,6 @@ fn append_and_close(
 /// Opens or creates the partition's log with this command's configuration.
 fn open_log(data: &DataDir, partition: &TopicPartition, sources: &ConfigSources) -> Result<Arc<Log>> {
     data.check_overrides(partition)?;
-    guard::refuse_deleted_topic(data, partition)?;
     guard::refuse_unknown_partition(data, partition, sources)?;
     guard::warn(data, partition)?;
 

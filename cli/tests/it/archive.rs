@@ -578,14 +578,12 @@ fn an_earlier_state_of_a_topic_returns_to_its_store() {
 }
 
 #[test]
-fn append_refuses_a_topic_whose_restore_was_interrupted() {
+fn append_replaces_a_topic_whose_restore_was_interrupted() {
     let (f, _) = pushed();
     let id = f.read("d/events-0/partition.metadata");
     let id = id.split_whitespace().last().unwrap().parse().unwrap();
     f.write(&format!("d/{}", kseg_log::internal::own_files::deletion_marker::name("events", id)), "");
-    assert_has(&f.run("append d/events-0", "lost\n", 1).err, "was interrupted");
 
-    f.ok("topics delete d events --write");
     f.run("append d/events-0", "new\n", 0);
     assert_eq!(f.ok("cat d --topic events").out, "events-0\tnew\n");
 }

@@ -103,12 +103,14 @@ pub enum TopicProblem {
         /// The key.
         key: String,
     },
+    /// An error has interrupted the deletion of a topic with this name.
+    Deleting,
 }
 
 impl TopicProblem {
     pub(crate) fn kafka_name(&self) -> &'static str {
         match self {
-            TopicProblem::Exists => "TopicExistsException",
+            TopicProblem::Exists | TopicProblem::Deleting => "TopicExistsException",
             TopicProblem::Unknown => "UnknownTopicOrPartitionException",
             TopicProblem::Collides { .. } => "InvalidTopicException",
             TopicProblem::Partitions { .. } => "InvalidPartitionsException",
@@ -122,6 +124,7 @@ impl fmt::Display for TopicProblem {
         match self {
             TopicProblem::Exists => f.write_str("already exists"),
             TopicProblem::Unknown => f.write_str("there is no such topic"),
+            TopicProblem::Deleting => f.write_str("its deletion is unfinished; delete the topic again"),
             TopicProblem::Collides { with } => {
                 write!(f, "the name collides with topic {with} ('.' and '_' are equivalent)")
             }

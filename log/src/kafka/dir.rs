@@ -46,6 +46,7 @@ pub(crate) mod move_folder;
 mod options;
 mod remove;
 pub(crate) mod remove_in_place;
+pub(crate) mod topic_deletion;
 mod truncate;
 
 pub use compaction::Compaction;
@@ -164,6 +165,10 @@ pub(crate) struct DirInner {
     duplicates: Mutex<BTreeMap<TopicPartition, PathBuf>>,
     /// Partitions whose folder may be partly removed.
     unfinished_removals: Mutex<BTreeSet<TopicPartition>>,
+    /// The names of the deletion markers that the open has found.
+    found_deletions: Vec<String>,
+    /// The topics whose deletion has failed, with the paths of their markers.
+    unfinished_deletions: Mutex<BTreeMap<String, PathBuf>>,
     /// Released once this has been shut down or dropped, and every log in it closed or dropped.
     lock: Mutex<Option<DirLock>>,
     /// Held while the checkpoints are written.

@@ -20,7 +20,7 @@ use crate::files::config::topics_file::{TOPICS, Topic, problem};
 use crate::kafka::config::{BrokerConfig, LogConfig};
 use crate::kafka::dir::{
     CallGuard, Compaction, DirMetrics, LoadOptions, LoadSummary, LockedDir, LogDir, LogDirOptions, Metrics,
-    ShutdownReport,
+    ShutdownReport, topic_deletion,
 };
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::Log;
@@ -154,7 +154,7 @@ impl LogManager {
         }
         let mut dirs = Vec::new();
         for (path, prepared) in found {
-            let dir = match prepared.map(LockedDir::begin) {
+            let dir = match prepared.map(|dir| dir.begin_with(None)) {
                 Ok(Err(error)) if mode.is_only_copy() => return Err(error),
                 Ok(Err(Error::Io(error))) if error.is_resource_limit() => return Err(error.into()),
                 begun => begun.and_then(|dir| dir.map_err(&mut cause_of)),
@@ -167,6 +167,7 @@ impl LogManager {
             return Err(first.unwrap_or_else(none));
         }
         let manager = LogManager { dirs, placing: Mutex::default() };
+        topic_deletion::resume(&Vec::from_iter(manager.live().map(|dir| &dir.inner)))?;
         manager.share_topics();
         manager.resolve_duplicates()?;
         Ok(manager)
@@ -555,7 +556,7 @@ impl LogManager {
         Ok(())
     }
 
-    /// Deletes a topic from every directory.
+    /// Deletes a topic from every directory, as atomically as [`LogDir::delete_topic`] does.
     ///
     /// # Errors
     /// [`Error::Offline`] if any directory is offline. Otherwise those of [`LogDir::delete_topic`].
@@ -574,7 +575,7 @@ impl LogManager {
         }
         moves.retain(|partition, _| partition.topic != name);
         // Include directories that only have a future log of the topic.
-        self.live().try_for_each(|dir| dir.inner.delete_topic(name))
+        topic_deletion::delete(&Vec::from_iter(self.live().map(|dir| &dir.inner)), name)
     }
 
     /// Returns the metrics of all directories and open logs.

@@ -51,6 +51,7 @@ mod split;
 mod support;
 mod swap;
 mod sweep;
+mod topic_deletion;
 mod transactions;
 mod truncate;
 mod verification;

@@ -95,6 +95,7 @@ impl LogDir {
         }
 
         let _call = dir.serve()?;
+        dir.check_unblocked(&partition.topic)?;
         dir.with_partition_lock(partition, || {
             dir.track_health(dir.make_folder_with_id(partition, topic_id))
         })?;
@@ -114,6 +115,10 @@ impl DirInner {
 
     pub(crate) fn get(&self, partition: &TopicPartition) -> Result<Option<Arc<Log>>> {
         check_partition(partition)?;
+        if self.is_blocked(&partition.topic) {
+            return Ok(None);
+        }
+
         let folder = self.folder(partition);
         self.opened_once(partition, || match self.options.backend.names().stat(&folder)? {
             None => hooks::check_partition(self, partition).map(|_| None),
@@ -127,6 +132,7 @@ impl DirInner {
         config: Option<LogConfig>,
     ) -> Result<Arc<Log>> {
         check_partition(partition)?;
+        self.check_unblocked(&partition.topic)?;
         let folder = self.folder(partition);
         if let Some(config) = &config {
             self.validate_config(partition, config)?;

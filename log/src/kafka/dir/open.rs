@@ -6,6 +6,7 @@
 //! |---|---|
 //! | A `…-delete` directory | Deleted after `file.delete.delay.ms` |
 //! | A `kseg-removing-…` file | The directory that it names is deleted, unless it now has another topic ID. This happens even if startup is then rejected |
+//! | A `kseg-deleting-…` file | The topic that it names is deleted from all directories, unless it now has another topic ID |
 //! | A `…-future` directory | Left for a broker to resume. kseg deletes it when the partition is deleted or moved again; a move starts a new copy |
 //! | A [standalone log](super::standalone) with a partition's name | Left alone and reported. A new data directory is refused |
 //! | The files of [another moment](crate::inspect::read_only::left_over), after a copy over the directory | Renamed and reported |
@@ -54,7 +55,7 @@ use super::checkpoints::Checkpoints;
 use super::folders::{has_partitions, unknown_names};
 use super::remove_in_place::{finish_removals, markers};
 use super::standalone::StandaloneLogs;
-use super::{DirContents, DirInner, LogDir, LogDirOptions};
+use super::{DirContents, DirInner, LogDir, LogDirOptions, topic_deletion};
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::files::dir_lock;
@@ -65,7 +66,7 @@ use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::dir_shared::settings::{DirSettings, Phase};
 use crate::kafka::topic_name::DirKind;
-use crate::own_files::CONFIG;
+use crate::own_files::{CONFIG, deletion_marker};
 use crate::runtime::active_calls::ActiveCalls;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::removals::Removals;
@@ -217,6 +218,8 @@ impl LogDir {
             options,
             duplicates: Mutex::new(BTreeMap::new()),
             unfinished_removals: Mutex::new(unfinished_removals),
+            found_deletions: Vec::new(),
+            unfinished_deletions: Mutex::new(BTreeMap::new()),
             lock: Mutex::new(Some(Arc::new(lock))),
             checkpoints: Mutex::new(checkpoints),
         };
@@ -293,10 +296,13 @@ impl LockedDir {
 
     /// Finishes opening: removes the clean shutdown marker, replays the journal and resumes pending deletions.
     pub(crate) fn begin(self) -> Result<LogDir> {
-        self.begin_with(None)
+        let dir = self.begin_with(None)?;
+        topic_deletion::resume(&[&dir.inner])?;
+        Ok(dir)
     }
 
-    /// Works like [`begin`](Self::begin). With `repair`, the replay accepts losses instead of leaving them to a later repair.
+    /// Works like [`begin`](Self::begin), but leaves the deletions of topics to the caller. With `repair`, the replay accepts
+    /// losses instead of leaving them to a later repair.
     pub(crate) fn begin_with(self, repair: Option<hooks::ReplayRepair<'_>>) -> Result<LogDir> {
         let LockedDir(mut dir) = self;
         let (is_broker_dir, warnings) = {
@@ -326,6 +332,9 @@ impl LockedDir {
         }
         dir.unknown = unknown_names(&entries);
         dir.unknown.extend(dir.standalone.hidden_partitions().map(|partition| partition.to_string()));
+        let files = entries.iter().filter_map(|entry| entry.name.to_str());
+        dir.found_deletions =
+            files.filter(|file| deletion_marker::is_marker(file)).map(str::to_owned).collect();
         let folders = dir.canonical_folders(&entries);
         drop(entries);
         dir.found_futures = folders.iter().any(|(.., kind)| *kind == DirKind::Future);

@@ -9,7 +9,7 @@ use kseg_io_backends::Kind;
 use kseg_io_backends::internal::group_size;
 use tracing::warn;
 
-use super::{DirInner, LogDir};
+use super::{DirInner, LogDir, topic_deletion};
 use crate::embedded::hooks;
 use crate::error::{Error, Result, TopicProblem};
 use crate::files::config::topics_file::{TOPICS, Topic, check_partition_count, problem};
@@ -61,6 +61,7 @@ impl LogDir {
         };
         let mut found = self.inner.topics_of_folders(partitions, |topic| !entries.contains_key(topic));
         found.topics.extend(entries);
+        found.topics.retain(|name, _| !self.inner.is_blocked(name));
         Ok(found)
     }
 
@@ -206,15 +207,18 @@ impl LogDir {
 
     /// Deletes a topic and all its partitions. See [`delete`](Self::delete).
     ///
+    /// After a crash, the topic is whole or gone. That does not hold in a broker's directory, or on a disk that has no room for an
+    /// empty file.
+    ///
     /// # Errors
-    /// [`Error::Topic`] if the topic does not exist. After [`Error::Io`] some partitions may remain; call
-    /// again to delete them.
+    /// [`Error::Topic`] if the topic does not exist. After [`Error::Io`], call again to finish the deletion. Until then, using the
+    /// name can fail with [`TopicProblem::Deleting`].
     pub fn delete_topic(&self, name: &str) -> Result<()> {
         let _call = self.inner.enter()?;
         if !self.inner.knows(name)? {
             return Err(problem(name, TopicProblem::Unknown));
         }
-        self.inner.delete_topic(name)
+        topic_deletion::delete(&[&self.inner], name)
     }
 }
 
@@ -223,6 +227,7 @@ impl DirInner {
     pub(crate) fn knows(&self, topic: &str) -> Result<bool> {
         let _call = self.enter()?;
         Ok(self.config.lock().topics.0.contains_key(topic)
+            || self.is_blocked(topic)
             || hooks::claims_topic(self, topic)
             || !self.partitions_of(topic)?.is_empty())
     }
@@ -330,7 +335,7 @@ impl DirInner {
     }
 
     /// Deletes a topic's partitions, future logs and entry, if any.
-    pub(crate) fn delete_topic(self: &Arc<Self>, name: &str) -> Result<()> {
+    pub(super) fn delete_topic(self: &Arc<Self>, name: &str) -> Result<()> {
         let _call = self.serve()?;
         self.track_health(hooks::on_deleting_topic(self, name))?;
         let folders = self.folders_of(name)?;
@@ -372,6 +377,7 @@ impl DirInner {
 
     /// Registers a new topic. `folders` names the topics that have partition directories.
     pub(crate) fn note_topic(&self, name: &str, topic: &Topic, folders: &BTreeSet<String>) -> Result<()> {
+        self.check_unblocked(name)?;
         topic.log_config(&self.options.config)?;
         if !self.config.lock().topics.0.contains_key(name) {
             self.drop_stale_offsets_of(name, 0..topic.partitions)?;
@@ -434,6 +440,10 @@ impl DirInner {
 
     /// Looks up a topic's entry, falling back to its partition directories.
     fn find_topic(&self, name: &str) -> Result<Option<Topic>> {
+        if self.is_blocked(name) {
+            return Ok(None);
+        }
+
         let entry = self.config.lock().entry(name);
         if entry.is_some() {
             return Ok(entry);
@@ -443,6 +453,17 @@ impl DirInner {
             return Err(error);
         }
         Ok(topics.remove(name))
+    }
+
+    /// Returns a topic's id as [`LogDir::survey`] lists it, even if some of its folders are damaged.
+    pub(super) fn id_of(&self, name: &str) -> Result<Uuid> {
+        let entry = self.config.lock().entry(name);
+        if let Some(entry) = entry {
+            return Ok(entry.id);
+        }
+
+        let found = self.topics_of_folders(&self.partitions_of(name)?, |_| true);
+        Ok(found.topics.get(name).map_or(Uuid::ZERO, |topic| topic.id))
     }
 
     /// Derives the topics selected by `asked` from their partition directories.
