@@ -1,13 +1,14 @@
-//! Decodes a JSON line, as written by hand, by `kseg cat --json` or by `kcat -J`.
+//! Decodes a JSON line, as written by hand, or exported by `kseg cat --json`, `kcat -J`, rpk or kaf.
 //!
 //! - Blank lines, CRLF and the letter case of a field name are ignored.
 //! - A key or value that is an object with only the strings `enc` and `data` is decoded.
 //! - In a line of `kcat -J`, `payload` is the value, and binary data is preserved.
-//! - An unknown or repeated field is an error, except for the fields that `kcat` and `kseg` add.
-//! - An array of records, comments, CR line ends and pretty-printing are errors that say how to convert the input.
+//! - An unknown or repeated field is an error, except for those in which an export describes the origin of a record.
+//! - kaf writes a null key as an empty one, and its headers are base64 if their members are `Key` and `Value`.
+//! - An array of records, comments and CR line ends are errors that say how to convert the input.
 //! - A line without a timestamp gets the current time. With `--timestamps field`, it gets none, with one warning.
-//! - A timestamp that looks like another unit, or a small number such as `2024`, is an error. With `--timestamps field` or in a line
-//!   of `kcat` or `kseg`, it is stored as milliseconds, and one that looks like another unit causes one warning.
+//! - A timestamp that looks like another unit, or a small number such as `2024`, is an error. With `--timestamps field` or in an
+//!   export, it is stored as milliseconds, and one that looks like another unit causes one warning.
 
 use std::fmt;
 
@@ -19,6 +20,7 @@ use serde_json::value::RawValue;
 
 use super::Timestamps;
 use super::line::{LineError, RecordTime, timestamp};
+use super::nulls::Nulls;
 use super::warnings::{Warning, Warnings};
 use crate::{time, ui};
 
@@ -26,9 +28,14 @@ use crate::{time, ui};
 const JSON_VALUES_MAX: usize = 500_000;
 /// The fields of a record, each with the names that it can have in any letter case.
 const FIELDS: [&[&str]; 4] = [&["key"], &["value", "payload"], &["headers"], &["ts", "timestamp"]];
-/// The fields in which `kcat -J` describes the origin of a record.
-const KCAT_NAMES: [&str; 7] =
-    ["topic", "partition", "offset", "tstype", "broker", "key_schema_id", "value_schema_id"];
+/// The fields in which a Kafka client describes the origin of a record. One alone may be the user's data, but two identify an export.
+#[rustfmt::skip]
+const CLIENT_NAMES: [&str; 11] = [
+    "topic", "partition", "offset", "tstype", "broker", "key_schema_id", "value_schema_id", "timestampType", "timestamp_type",
+    "leaderEpoch", "leader_epoch",
+];
+/// The zero time of Go, which kaf writes for a record without a timestamp.
+const KAF_NO_TIME: &str = r#""0001-01-01T00:00:00Z""#;
 /// The fields in which `cat`, `dump` and `find` describe a record.
 #[rustfmt::skip]
 const KSEG_NAMES: [&str; 19] = [
@@ -60,23 +67,38 @@ impl<'l> Object<'l> {
         self.get(name).filter(|json| json.starts_with('"')).map(|json| nested(name, json)).transpose()
     }
 
+    /// Returns whether a Kafka client printed this object.
+    fn is_from_client(&self) -> bool {
+        let has = |known: &&str| self.0.iter().any(|member| member.0.eq_ignore_ascii_case(known));
+        let count = CLIENT_NAMES.into_iter().filter(has).count();
+        count >= 2 || (has(&"partition") && has(&"payload"))
+    }
+
     fn is_from_kcat(&self) -> bool {
-        ["topic", "offset", "payload"].iter().all(|name| self.get(name).is_some())
+        self.get("payload").is_some() && self.is_from_client()
+    }
+
+    fn is_from_kaf(&self) -> bool {
+        self.get("timestamp").is_some_and(|json| json.starts_with('"')) && self.is_from_kcat()
+    }
+
+    fn is_from_rpk(&self) -> bool {
+        let has_number = self.get("timestamp").is_some_and(|json| json.parse::<i64>().is_ok());
+        has_number && self.get("payload").is_none() && self.is_from_client()
     }
 
     /// Returns whether `cat`, `dump` or `find` printed this object.
     fn is_from_kseg(&self) -> bool {
         matches!(self.get("type"), Some(r#""record""# | r#""control""# | r#""match""#))
             && self.get("v") == Some("1")
-            && self.get("offset").is_some()
     }
 
     /// Returns the names of the fields that the exporting program adds to a record.
     fn origin_fields(&self) -> &'static [&'static str] {
         if self.is_from_kseg() {
             &KSEG_NAMES
-        } else if self.is_from_kcat() {
-            &KCAT_NAMES
+        } else if self.is_from_client() {
+            &CLIENT_NAMES
         } else {
             &[]
         }
@@ -89,7 +111,7 @@ impl<'l> Object<'l> {
         for (name, json) in &self.0 {
             let is_name = |known: &&str| name.trim().eq_ignore_ascii_case(known);
             let Some(index) = FIELDS.iter().position(|names| names.iter().any(is_name)) else {
-                if origin_fields.contains(&name.as_str()) {
+                if origin_fields.iter().any(is_name) {
                     continue;
                 }
                 return Err(LineError(format!(
@@ -139,6 +161,7 @@ impl<'l> Visitor<'l> for Object<'l> {
 pub(super) fn decode(
     line: &[u8],
     timestamps: Option<Timestamps>,
+    nulls: Nulls<'_>,
     warnings: &mut Warnings,
 ) -> Result<Fields, LineError> {
     if line.len() > JSON_VALUES_MAX
@@ -172,11 +195,24 @@ pub(super) fn decode(
     }
 
     let [key, value, headers, time] = object.record_fields()?;
-    let Some(value) = value else {
-        return Err(LineError(
-            "missing field \"value\"; use null for a tombstone, or --format lines to store whole lines"
-                .into(),
-        ));
+    let (is_from_kaf, is_from_rpk) = (object.is_from_kaf(), object.is_from_rpk());
+    if (is_from_kaf || is_from_rpk) && has_replacement(text) {
+        warnings.raise(Warning::Replaced);
+    }
+    let key = key.filter(|json| !is_from_kaf || *json != r#""""#);
+    let time = time.map(|json| if is_from_kaf && json == KAF_NO_TIME { "null" } else { json });
+
+    let decoder = Decoder { widened: invalid.is_some(), is_from_kaf };
+    let value = match value {
+        Some(r#""""#) if is_from_kaf => nulls.in_json(Some(Vec::new()))?,
+        Some(json) => decoder.bytes("value", json)?,
+        None if is_from_rpk => nulls.in_json(None)?,
+        None => {
+            return Err(LineError(
+                "missing field \"value\"; use null for a tombstone, or --format lines to store whole lines"
+                    .into(),
+            ));
+        }
     };
 
     let time = match (timestamps, time) {
@@ -198,13 +234,17 @@ pub(super) fn decode(
         }
     };
 
-    let decoder = Decoder { widened: invalid.is_some() };
     Ok(Fields {
         time,
         key: decoder.bytes("key", key.unwrap_or("null"))?,
-        value: decoder.bytes("value", value)?,
+        value,
         headers: decoder.headers(headers.unwrap_or("null"))?,
     })
+}
+
+/// Returns whether `json` has the escape that Go writes for an invalid byte. Go does not escape a real U+FFFD.
+fn has_replacement(json: &str) -> bool {
+    json.split(r"\\").any(|part| part.contains(r"\ufffd"))
 }
 
 /// Fails if `timestamp` seems not to be milliseconds, because retention could then delete the record at once.
@@ -230,14 +270,17 @@ fn not_an_object(line: &[u8], error: &serde_json::Error) -> LineError {
     let cause = if error.is_data() { "not an object".to_owned() } else { describe(error) };
     LineError(format!(
         "invalid JSON: {cause}: {}; write one object on each line, without comments. `jq -c .` converts \
-         pretty-printed objects and CR line ends, and `jq -c '.[]'` an array",
+         other layouts and CR line ends, and `jq -c '.[]'` an array",
         ui::preview(Some(line))
     ))
 }
 
 fn describe(error: &serde_json::Error) -> String {
-    // serde_json sees one line at a time, so its line number is always 1.
-    error.to_string().replace(" at line 1 column ", " at column ")
+    // serde_json counts lines from the start of the object.
+    match error.line() {
+        0 | 1 => error.to_string().replace(" at line 1 column ", " at column "),
+        _ => format!("{error} of the object"),
+    }
 }
 
 fn nested<'l, T: Deserialize<'l>>(field: &str, json: &'l str) -> Result<T, LineError> {
@@ -246,7 +289,7 @@ fn nested<'l, T: Deserialize<'l>>(field: &str, json: &'l str) -> Result<T, LineE
 }
 
 /// Returns the bytes of `line` that are not inside a string.
-fn outside_strings(line: &[u8]) -> impl Iterator<Item = u8> {
+pub(super) fn outside_strings(line: &[u8]) -> impl Iterator<Item = u8> {
     let (mut in_string, mut escaped) = (false, false);
     line.iter().copied().filter(move |byte| {
         in_string ^= *byte == b'"' && !escaped;
@@ -259,6 +302,7 @@ fn outside_strings(line: &[u8]) -> impl Iterator<Item = u8> {
 struct Decoder {
     /// Whether each character represents one byte.
     widened: bool,
+    is_from_kaf: bool,
 }
 
 impl Decoder {
@@ -305,10 +349,10 @@ impl Decoder {
             .ok_or_else(|| LineError::mismatch(format!("{field} in {encoding}"), format_args!("{data:?}")))
     }
 
-    /// Decodes `{name: value, ...}`, `[[name, value], ...]` or kcat's `[name, value, ...]`.
+    /// Decodes `{name: value, ...}`, `[[name, value], ...]`, kcat's `[name, value, ...]`, or a list of [`header`](Self::header) objects.
     fn headers(&self, json: &str) -> Result<Vec<OwnedHeader>, LineError> {
-        let invalid =
-            || LineError::mismatch("headers as [[name, value], ...], [name, value, ...] or an object", json);
+        let expected = r#"headers as [[name, value], ...], [name, value, ...], [{"key":name,"value":value}, ...] or an object"#;
+        let invalid = || LineError::mismatch(expected, json);
         let value = |value: &RawValue| self.bytes("a header's value", value.get());
         let list = |json| serde_json::from_str::<Vec<&RawValue>>(json).map_err(|_| invalid());
         let pair = |pair: &[&RawValue]| {
@@ -327,8 +371,35 @@ impl Decoder {
         if items.iter().step_by(2).all(|name| name.get().starts_with('"')) {
             items.chunks(2).map(pair).collect()
         } else {
-            items.into_iter().map(|item| pair(&list(item.get())?)).collect()
+            let header = |item| match RawValue::get(item) {
+                object if object.starts_with('{') => self.header(object)?.ok_or_else(invalid),
+                other => pair(&list(other)?),
+            };
+            items.into_iter().map(header).collect()
         }
+    }
+
+    /// Decodes `{"key": name, "value": value}`. Returns `None` if the object has other members.
+    fn header(&self, json: &str) -> Result<Option<OwnedHeader>, LineError> {
+        let object: Object<'_> = nested("headers", json)?;
+        let member = |known| object.0.iter().find(|member| member.0.eq_ignore_ascii_case(known));
+        let (Some(name), Some(value), 2) =
+            (member("key").or(member("name")), member("value"), object.0.len())
+        else {
+            return Ok(None);
+        };
+
+        let is_base64 = self.is_from_kaf && name.0 == "Key";
+        let decode = |field, json: &str| match self.bytes(field, json)? {
+            Some(text) if is_base64 => STANDARD
+                .decode(text)
+                .map(Some)
+                .map_err(|_| LineError::mismatch(format!("{field} in base64"), json)),
+            bytes => Ok(bytes),
+        };
+        let name = decode("a header's name", name.1.get())?;
+        let value = decode("a header's value", value.1.get())?;
+        Ok(name.map(|name| (name, value)))
     }
 }
 

@@ -9,6 +9,7 @@ use std::io::Write as _;
 use kseg_format::Timestamp;
 
 use super::json::{self, Fields};
+use super::nulls::Nulls;
 use super::warnings::{Warning, Warnings};
 use super::{AppendArgs, Format, Timestamps};
 use crate::{time, ui};
@@ -90,11 +91,12 @@ pub(super) fn parse<'l>(
     line: &'l [u8],
     format: Format,
     timestamps: Option<Timestamps>,
+    nulls: Nulls<'_>,
     fields: &'l mut Fields,
     warnings: &mut Warnings,
 ) -> Result<Parsed<'l>, LineError> {
     if format == Format::Json {
-        *fields = json::decode(line, timestamps, warnings)?;
+        *fields = json::decode(line, timestamps, nulls, warnings)?;
         return Ok(Parsed {
             time: fields.time,
             key: fields.key.as_deref(),
@@ -109,7 +111,7 @@ pub(super) fn parse<'l>(
             if field.starts_with(b"\"") && rest.starts_with(b"\"") {
                 warnings.raise(Warning::Quotes);
             }
-            let timestamp = timestamp(&String::from_utf8_lossy(field), warnings)?;
+            let timestamp = timestamp(without_label(&String::from_utf8_lossy(field)), warnings)?;
             (RecordTime::Given(timestamp), rest)
         }
         Some(Timestamps::None) => (RecordTime::Given(None), line),
@@ -123,7 +125,17 @@ pub(super) fn parse<'l>(
         }
         Format::Lines | Format::Json => (None, line),
     };
-    Ok(Parsed { time, key, value: Some(value), headers: Vec::new() })
+    let [key, value] = nulls.in_text(key, value, warnings)?;
+    Ok(Parsed { time, key, value, headers: Vec::new() })
+}
+
+/// Returns the number in a timestamp of Kafka's console consumer, and any other text unchanged.
+fn without_label(field: &str) -> &str {
+    match field.split_once(':') {
+        Some(("CreateTime" | "LogAppendTime", number)) => number,
+        None if field == "NO_TIMESTAMP" => "-1",
+        _ => field,
+    }
 }
 
 fn at_tab(line: &[u8]) -> Option<(&[u8], &[u8])> {
@@ -186,7 +198,7 @@ mod tests {
         timestamps: Timestamps,
         fields: &'l mut Fields,
     ) -> Result<Parsed<'l>, LineError> {
-        super::parse(line, format, Some(timestamps), fields, &mut Warnings::default())
+        super::parse(line, format, Some(timestamps), Nulls::Likely, fields, &mut Warnings::default())
     }
 
     #[test]

@@ -5,6 +5,8 @@ mod guard;
 mod input;
 mod json;
 mod line;
+mod nulls;
+mod pretty;
 mod progress;
 mod totals;
 mod warnings;
@@ -38,6 +40,8 @@ use commit::Commits;
 use input::{Input, Wait};
 use json::Fields;
 use line::{LineError, RecordTime};
+use nulls::Nulls;
+use pretty::Pretty;
 use progress::Progress;
 use totals::Totals;
 use warnings::Warnings;
@@ -56,8 +60,11 @@ use warnings::Warnings;
 /// A line may contain any byte except a newline. The final newline is optional. A summary with the appended
 /// offsets is printed to standard error.
 ///
-/// In JSON input, blank lines are skipped. A key or value that is a number, boolean, array or object is stored as its
+/// In JSON input, blank lines are skipped, and an object may be pretty-printed. A key or value that is a number, boolean, array or object is stored as its
 /// JSON text. Write binary data as {"enc":"base64","data":"..."}. An unknown field is an error.
+///
+/// Text has no tombstones, so exports write them as null, NULL or an empty value. In a compacted topic, such a value is an error
+/// unless you pass --null-marker or --no-null-marker. So is an empty value of kaf, and a missing one of rpk.
 ///
 /// Exit codes: 0 all lines were appended, 1 failure (records reported as appended are in the log), 2 usage
 /// error.
@@ -75,6 +82,12 @@ pub(crate) struct AppendArgs {
     /// Format of each input line
     #[arg(long, value_enum, ignore_case = true, default_value_t = Format::Lines)]
     format: Format,
+    /// Store a key or value that equals TEXT as null. For the JSON of rpk and kaf, TEXT is ''
+    #[arg(long, value_name = "TEXT")]
+    null_marker: Option<String>,
+    /// Store a value that may stand for a tombstone as data
+    #[arg(long, conflicts_with = "null_marker")]
+    no_null_marker: bool,
     /// Remove the carriage return from lines that end with CRLF
     #[arg(long)]
     strip_cr: bool,
@@ -122,6 +135,15 @@ impl AppendArgs {
     fn is_text(&self) -> bool {
         self.strip_bom || self.format != Format::Lines || self.timestamps == Some(Timestamps::Field)
     }
+
+    fn nulls(&self, may_be_compacted: bool) -> Nulls<'_> {
+        match &self.null_marker {
+            Some(marker) => Nulls::Marker(marker),
+            None if self.no_null_marker => Nulls::Data,
+            None if may_be_compacted => Nulls::Refused,
+            None => Nulls::Likely,
+        }
+    }
 }
 
 fn parse_linger(text: &str) -> Result<Duration, String> {
@@ -151,7 +173,7 @@ pub(crate) enum Format {
     Lines,
     /// A key and a value, separated by a tab
     KeyValue,
-    /// A JSON object with value and optional key, headers and ts, as printed by kseg cat --json or kcat -J
+    /// A JSON object with value and optional key, headers and ts, as printed by kseg cat --json, kcat -J, rpk or kaf
     Json,
 }
 
@@ -174,6 +196,12 @@ const SIGNAL_CHECK: Duration = Duration::from_millis(100);
 
 /// Runs the command.
 pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
+    if args.format == Format::Json && args.null_marker.as_ref().is_some_and(|marker| !marker.is_empty()) {
+        return Err(Error::Usage(
+            "--null-marker: JSON has its own null, so the marker must be ''".to_owned(),
+        ));
+    }
+
     if data_dir::is_lone_log(&args.dir) { run_on_lone_log(args) } else { run_in_data_dir(args) }
 }
 
@@ -239,7 +267,9 @@ fn append_and_close(
     let first = log.log_end_offset();
     let mut totals = Totals::new(first);
     let begun = Instant::now();
-    let done = append_all(args, &mut input, &log, &SystemClock, stop, &mut totals, &mut commits);
+    let is_unknown = |data: &DataDir| data.config.partition(log.partition()).get("cleanup.policy").is_none();
+    let nulls = args.nulls(log.config().cleanup_policy.compact || data.as_ref().is_some_and(is_unknown));
+    let done = append_all(args, &mut input, &log, nulls, stop, &mut totals, &mut commits);
     commits.commit();
     // Attempt a clean shutdown even after an error.
     let next = log.log_end_offset();
@@ -339,7 +369,7 @@ fn append_all(
     args: &AppendArgs,
     input: &mut Input,
     log: &Arc<Log>,
-    clock: &dyn Clock,
+    nulls: Nulls<'_>,
     stop: &StopSignal,
     totals: &mut Totals,
     commits: &mut Commits<'_>,
@@ -357,6 +387,7 @@ fn append_all(
     let progress = Progress::new(input.len(), args.quiet);
     let name = input.name().to_owned();
     let mut fields = Fields::default();
+    let mut pretty = Pretty::default();
     let mut warnings = Warnings::default();
     let limit = line_limit(args, largest);
     let done = loop {
@@ -367,7 +398,15 @@ fn append_all(
         match input.next(limit, Some(wait)) {
             Ok(Wait::Line(line)) => {
                 totals.read(line.len());
-                let Some(line) = line::trim(line, totals.lines() == 1, args, &mut warnings) else {
+                let joined = match line::trim(line, totals.lines() == 1, args, &mut warnings) {
+                    Some(line) if args.format == Format::Json => pretty.join(line, limit),
+                    line => Ok(line),
+                };
+                let line = match joined {
+                    Ok(line) => line,
+                    Err(wrong) => break Err(totals.malformed(&name, wrong)),
+                };
+                let Some(line) = line else {
                     totals.skip();
                     // A stream of blank lines must not delay the pending batch.
                     let sent = writer.poll();
@@ -376,7 +415,8 @@ fn append_all(
                         Err(error) => break Err(error),
                     }
                 };
-                let parsed = line::parse(line, args.format, args.timestamps, &mut fields, &mut warnings);
+                let parsed =
+                    line::parse(line, args.format, args.timestamps, nulls, &mut fields, &mut warnings);
                 for warning in warnings.take_new() {
                     errln!("kseg: warning: {}: at line {}: {warning}", name.display(), totals.lines());
                 }
@@ -385,7 +425,7 @@ fn append_all(
                     Err(wrong) => break Err(totals.malformed(&name, wrong)),
                 };
                 let timestamp = match record.time {
-                    RecordTime::Now => Some(Timestamp::new(clock.now_ms())),
+                    RecordTime::Now => Some(Timestamp::new(SystemClock.now_ms())),
                     RecordTime::Given(timestamp) => timestamp,
                 };
                 let taken = writer.append(timestamp, record.key, record.value, &record.headers);
@@ -411,7 +451,7 @@ fn append_all(
                 let message = format!("line exceeds {limit} bytes; raise --max-line-bytes to accept it");
                 break Err(totals.malformed(&name, LineError(message)));
             }
-            Ok(Wait::End) => break Ok(()),
+            Ok(Wait::End) => break pretty.finish().map_err(|wrong| totals.malformed(&name, wrong)),
             Err(error) => break Err(error),
         }
     };

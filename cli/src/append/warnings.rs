@@ -16,6 +16,8 @@ pub(super) enum Warning {
     NoTimeField,
     TimeUnit,
     RoundedTime,
+    Null,
+    Replaced,
 }
 
 impl fmt::Display for Warning {
@@ -29,6 +31,8 @@ impl fmt::Display for Warning {
             Self::NoTimeField => "no \"ts\" or \"timestamp\" field; such records are stored without a timestamp",
             Self::TimeUnit => "the timestamp is read as milliseconds, but looks like another unit; this affects retention",
             Self::RoundedTime => "the timestamp has an exponent and few digits; if a spreadsheet rounded it, export the column as whole numbers",
+            Self::Null => "the value is stored as text; if it stands for a tombstone, pass it to --null-marker",
+            Self::Replaced => r"the export has replaced bytes that are not UTF-8 with \ufffd; export binary data with kcat -J",
         })
     }
 }

@@ -18,6 +18,7 @@ mod data_dir;
 mod diff;
 mod doctor;
 mod dump;
+mod exports;
 mod fixture;
 mod follow;
 mod groups;
