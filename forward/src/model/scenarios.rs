@@ -363,10 +363,11 @@ fn a_directory_sends_the_expired_records_that_its_segments_explain() {
         device.is_open = false;
         append_aged(&store, TopicConfig::new().set("retention.ms", 604_800_000), ages);
 
+        device.dry_run().unwrap();
+        assert_eq!(device.reports("stopped at offset 0: the record is older"), !is_sent, "{ages:?}");
         assert_eq!(device.finish(), if is_sent { Ok(()) } else { Err(Incomplete) }, "{ages:?}");
         assert_has(&cluster, "t", 0..if is_sent { 3 } else { 0 });
         assert_eq!(device.reports("in both the source and the cluster"), is_sent);
-        assert_eq!(device.dry_run().is_ok(), is_sent);
     }
 }
 
