@@ -1,5 +1,8 @@
 //! Topics of a standalone data directory.
 
+use kseg_log::internal::own_files::deletion_marker;
+
+use crate::fixture::Fixture;
 use crate::run::{all, bad, folder, good, kseg_in};
 
 fn text(out: Vec<u8>) -> String {
@@ -148,4 +151,34 @@ fn changing_a_brokers_topics_requires_write() {
         good(dir.path(), args, b"");
     }
     assert_eq!(text(good(dir.path(), &["topics", "list", "data"], b"")), "u\n");
+}
+
+#[test]
+fn an_interrupted_creation_leaves_empty_partitions() {
+    let f = Fixture::new();
+    f.ok("topics create d t --partitions 3");
+    f.run("append d/t-0", "first\n", 0);
+    f.remove("d/t-1/partition.metadata");
+    f.write("d/t-1/partition.metadata.tmp", "");
+    std::fs::remove_dir_all(f.path("d/t-2")).unwrap();
+    assert_eq!(f.ok("cat d").out, "t-0\tfirst\n");
+
+    // A folder that had records is not new.
+    std::fs::remove_dir_all(f.path("d/t-0")).unwrap();
+    std::fs::create_dir(f.path("d/t-0")).unwrap();
+    f.run("cat d", "", 1);
+}
+
+#[test]
+fn an_interrupted_deletion_can_be_repeated() {
+    let f = Fixture::new();
+    f.ok("topics create d t --partitions 2");
+    let id = f.read("d/t-0/partition.metadata").split_whitespace().last().unwrap().parse().unwrap();
+    let marker = format!("d/{}", deletion_marker::name("t", id));
+    f.write(&marker, "");
+    assert_eq!(f.ok("topics list d").out, "");
+
+    f.ok("topics delete d t");
+    assert!(!f.path(&marker).exists() && !f.path("d/t-1").exists());
+    f.run("topics delete d t", "", 1);
 }

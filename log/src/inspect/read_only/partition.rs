@@ -390,12 +390,18 @@ impl Partition {
         }
 
         let no_segments = || ReadError::NoSegments { dir: self.dir.clone() };
-        let Some((snapshot, _)) = snapshot else { return Err(no_segments()) };
+        let Some((snapshot, partition)) = snapshot else { return Err(no_segments()) };
+
+        // A topic is listed before its folders get their id, and a partition is claimed before it gets a record.
+        let entry = snapshot.topics().ok().and_then(|topics| topics.get(&partition.topic));
+        let is_listed = entry.is_some_and(|topic| partition.partition < topic.partitions);
+        let is_being_created = is_store && is_listed && snapshot.claim(partition).is_none();
 
         // Only a store writes the leader epochs before the first segment.
         let has_no_history =
             is_store || (self.first_epoch_start().is_none() && snapshot.checkpoint(RECOVERY_POINTS).is_ok());
-        let is_new = topic_id.is_some() && !layout.has_files() && layout.start() == Offset::ZERO;
+        let is_new =
+            (topic_id.is_some() || is_being_created) && !layout.has_files() && layout.start() == Offset::ZERO;
         if is_new && has_no_history { Ok(()) } else { Err(no_segments()) }
     }
 
