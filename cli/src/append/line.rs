@@ -121,6 +121,12 @@ pub(super) fn parse<'l>(
         Format::KeyValue => {
             let (key, value) =
                 at_tab(line).ok_or_else(|| LineError("missing tab between key and value".into()))?;
+            if timestamps.is_none() && str::from_utf8(key).is_ok_and(|key| without_label(key) != key) {
+                let remedy = "pass --timestamps field, or --timestamps now if it is the key";
+                return Err(LineError(format!(
+                    "the line starts with the console consumer's timestamp; {remedy}"
+                )));
+            }
             (Some(key), value)
         }
         Format::Lines | Format::Json => (None, line),

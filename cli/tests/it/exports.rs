@@ -98,6 +98,7 @@ fn the_console_consumer_keeps_its_timestamps_and_nulls() {
         format!("CreateTime:{TIME}\tann\tnull\nLogAppendTime:{TIME}\tnull\t\nNO_TIMESTAMP\tbob\tNULL\n");
     let append = "append d/t-0 -q --format key-value --timestamps field";
     let f = Fixture::new();
+    assert_has(&f.run("append d/t-0 --format key-value", &lines, 1).err, "pass --timestamps field");
     f.run(&format!("{append} --null-marker null"), &lines, 0);
 
     let expected =
