@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use kseg_io_backends::StdBackend;
+use kseg_io_backends::{Backend, StdBackend};
 use kseg_repair::{Plan, Repair, Severity, Step, StepKind, Verifier};
 use serde_json::json;
 
@@ -162,7 +162,12 @@ fn run_passes(
 ) -> Result<(Plan, bool)> {
     let (mut plan, has_changes) = run_pass(args, repair, target)?;
     steps.extend_from_slice(plan.steps());
-    if args.write && plan.needs_second_pass() {
+    // A replay and the room for a restored segment each take a pass of their own.
+    for _ in 0..2 {
+        if !args.write || !plan.needs_second_pass() {
+            break;
+        }
+
         drop(plan);
         (plan, _) = run_pass(args, repair, target)?;
         steps.extend_from_slice(plan.steps());
@@ -192,7 +197,7 @@ fn run_pass(args: &RepairArgs, repair: &Repair, target: &Target) -> Result<(Plan
 
     let (has_changes, printed) = (!plan.is_empty(), plan.steps().len());
     if args.write && has_changes {
-        plan.apply().inspect_err(|_| {
+        plan.apply_pass().inspect_err(|_| {
             errln!(
                 "kseg: the repair is incomplete; fix the cause (for a full disk, see kseg trim --help) and run it again before starting the broker"
             )
@@ -215,9 +220,7 @@ fn caveats(steps: &[Step]) -> String {
 
 /// Fails if the file system is known to have less than `required` bytes free.
 fn check_space(path: &Path, required: u64) -> Result<()> {
-    let Some(disk) = rustix::fs::statvfs(path).ok().filter(|disk| disk.f_blocks > 0) else { return Ok(()) };
-    let blocks = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
-    let free = blocks.saturating_mul(disk.f_frsize);
+    let Some(free) = StdBackend::new().names().available_space(path) else { return Ok(()) };
     if free >= required {
         return Ok(());
     }

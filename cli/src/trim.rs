@@ -108,7 +108,7 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
     let refused = plan.steps().iter().any(|step| step.kind == StepKind::Refused);
     let written = args.write && !plan.is_empty();
     if written {
-        plan.apply()?;
+        plan.apply_pass()?;
     }
     let (mut out, size) = (Vec::new(), ui::size(plan.freed_bytes()));
     if args.json {

@@ -15,7 +15,8 @@
 //! offsets are not reused. A transaction whose marker may be lost is aborted and reported. The original data is saved in `.cut`
 //! files, which a broker ignores. The [guide](guides::repair) lists the steps and their limits.
 //!
-//! A journal that a crash has left is replayed first, by a plan of its own. See [`Plan::needs_second_pass`].
+//! A journal that a crash has left is replayed first, and the rest is planned after that. [`Plan::apply`] does both, and fails if
+//! a step is refused.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 

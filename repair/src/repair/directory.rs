@@ -144,7 +144,17 @@ impl Repair {
 
     /// Plans like [`plan`](Self::plan), and reports the numbers of finished and selected partitions.
     pub fn plan_with_progress(&self, path: &Path, progress: impl FnMut(usize, usize)) -> Result<Plan> {
-        let mut scope = Scope::open(&*self.backend, path, self.dry_run)?;
+        let scope = Scope::open(&*self.backend, path, self.dry_run)?;
+        self.plan_scope(path, scope, progress)
+    }
+
+    /// Plans a further pass for a caller that holds the lock.
+    pub(super) fn plan_while_locked(&self, path: &Path) -> Result<Plan> {
+        let scope = Scope::open(&*self.backend, path, true)?;
+        self.plan_scope(path, scope, |_, _| {})
+    }
+
+    fn plan_scope(&self, path: &Path, mut scope: Scope, progress: impl FnMut(usize, usize)) -> Result<Plan> {
         let snapshot = scope.snapshot.clone();
         if !self.dry_run && snapshot.stored.manifest.is_store {
             for dir in scope.partitions.iter().map(|(dir, ..)| dir).chain([&scope.root]) {
@@ -156,7 +166,9 @@ impl Repair {
         let draft = manifest::plan_directory(&*self.backend, &snapshot, &mut scope)?;
 
         let plan = self.after(&draft)?.plan_partitions(scope, &snapshot, draft, progress)?;
-        Ok(Plan { backend: self.backend.clone(), ..plan })
+        let needs_second_pass = plan.draft.needs_second_pass;
+        let next_pass = needs_second_pass.then(|| (self.clone(), path.to_owned()));
+        Ok(Plan { backend: self.backend.clone(), next_pass, ..plan })
     }
 
     /// Returns options for the rest of a plan, which sees the directory as the actions of `draft` leave it.
@@ -319,11 +331,11 @@ impl Repair {
         true
     }
 
-    fn finish(&self, scope: Scope, draft: Draft, replay: JournalReplay) -> Plan {
+    fn finish(&self, scope: Scope, mut draft: Draft, replay: JournalReplay) -> Plan {
         let backend = self.backend.clone();
-        let needs_second_pass = replay.journal || draft.needs_second_pass;
+        draft.needs_second_pass |= replay.journal;
         let replay = Some(replay).filter(|replay| !replay.is_empty());
-        Plan { backend, lock: scope.lock, draft, replay, needs_second_pass }
+        Plan { backend, lock: scope.lock, draft, replay, next_pass: None }
     }
 
     /// Sets the lost or invalid log start of each tiered partition to the start of its first leader epoch.

@@ -9,10 +9,14 @@ use kseg_io_backends::{Backend, Held};
 use kseg_log::{Error, Result};
 
 use super::action::Action;
+use super::directory::Repair;
 use super::journal::JournalReplay;
 
 pub(super) const NEWER_FORMAT: &str =
     "it has data with a valid checksum that this release cannot read; use a newer release";
+
+/// The most passes that a repair needs: a replay, the room for a restored segment, and the rest.
+const PASSES_MAX: usize = 3;
 
 /// The category of a [`Step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,7 +154,8 @@ pub struct Plan {
     pub(super) lock: Option<Box<dyn Held>>,
     pub(super) draft: Draft,
     pub(super) replay: Option<JournalReplay>,
-    pub(super) needs_second_pass: bool,
+    /// The options and the path for the next pass, if the repair needs one.
+    pub(super) next_pass: Option<(Repair, PathBuf)>,
 }
 
 impl Plan {
@@ -165,9 +170,9 @@ impl Plan {
     }
 
     /// Returns whether this plan replays the journal, or makes room for a restored segment. Other damage can be planned only
-    /// after that, so make and apply a second plan to finish the repair.
+    /// after that, so the [`steps`](Self::steps) may lack some changes. [`apply`](Self::apply) plans and makes those too.
     pub fn needs_second_pass(&self) -> bool {
-        self.needs_second_pass
+        self.next_pass.is_some()
     }
 
     /// Returns the total size of the files that a trim deletes.
@@ -185,11 +190,54 @@ impl Plan {
         copies.iter().chain(copies.iter().max().max(Some(temporary))).copied().chain(side_files).sum()
     }
 
-    /// Makes the changes durably and leaves the plan empty. A replay can add [`steps`](Self::steps) that describe its results.
+    /// Makes the changes durably, including those of a [second pass](Self::needs_second_pass), and leaves the plan empty.
+    ///
+    /// The [`steps`](Self::steps) then also describe the results of a replay, and the second pass.
+    ///
+    /// # Errors
+    /// - [`Error::Metadata`] with the reason for the first [`StepKind::Refused`] step. All other changes have been made.
+    /// - Those of [`apply_pass`](Self::apply_pass).
+    pub fn apply(&mut self) -> Result<()> {
+        self.apply_pass()?;
+
+        let mut passes = 1;
+        while let Some((repair, path)) = &self.next_pass {
+            if passes == PASSES_MAX {
+                self.check_not_refused()?;
+                return refuse(path, "the repair is unfinished; run it again");
+            }
+
+            let next = repair.plan_while_locked(path)?;
+            self.draft.merge(path, Ok(next.draft));
+            self.replay = next.replay;
+            self.next_pass = next.next_pass;
+
+            self.apply_pass()?;
+            passes += 1;
+        }
+
+        self.check_not_refused()
+    }
+
+    fn check_not_refused(&self) -> Result<()> {
+        let mut refused = self.steps().iter().filter(|step| step.kind == StepKind::Refused);
+        let Some(first) = refused.next() else { return Ok(()) };
+
+        match refused.count() {
+            0 => refuse(&first.path, format!("left unchanged: {}", first.message)),
+            more => refuse(&first.path, format!("left unchanged, with {more} more: {}", first.message)),
+        }
+    }
+
+    /// Makes only the changes that are planned so far, for a caller that reviews each pass. A replay can add
+    /// [`steps`](Self::steps) that describe its results.
+    ///
+    /// Damage remains if a step is [refused](StepKind::Refused), or if the plan [needs a second pass](Self::needs_second_pass).
+    /// For that pass, drop this plan and make a new one.
     ///
     /// # Errors
     /// Fails for a dry run, or on an I/O error. After an error or a crash, make and apply a new plan to finish.
-    pub fn apply(&mut self) -> Result<()> {
+    pub fn apply_pass(&mut self) -> Result<()> {
         if self.lock.is_none() {
             return Err(Error::InvalidArgument { what: "a dry run cannot be applied".to_owned() });
         }

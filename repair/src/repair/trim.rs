@@ -166,13 +166,7 @@ impl Trim {
             draft.actions.insert(0, update.clone());
             draft.actions.push(update);
         }
-        Ok(Plan {
-            backend: self.backend.clone(),
-            lock: scope.lock,
-            draft,
-            replay: None,
-            needs_second_pass: false,
-        })
+        Ok(Plan { backend: self.backend.clone(), lock: scope.lock, draft, replay: None, next_pass: None })
     }
 
     /// Limits `scope` to the chosen topics. Returns whether the caller has named its partitions or topics.

@@ -107,7 +107,7 @@ pub fn repair_store_into(
             check_newest_only(&*backend, path, plan.steps())?;
         }
 
-        let applied = plan.apply();
+        let applied = plan.apply_pass();
         steps.extend_from_slice(plan.steps());
         applied?;
 

@@ -110,15 +110,28 @@ impl Script {
 fn repair(bench: &Bench, truncate: bool) -> kseg_log::Result<Plan> {
     let mut options = Repair::new(bench.backend.clone());
     options.truncate = truncate;
-    let mut plan = options.plan(&bench.dir)?;
-    plan.apply().map(|()| plan)
+    apply(options.plan(&bench.dir)?)
 }
 
 fn trim(bench: &Bench, offset: i64, force: bool) -> kseg_log::Result<Plan> {
     let mut options = Trim::new(bench.backend.clone());
     (options.before_offset, options.force) = (Some(Offset::new(offset)), force);
-    let mut plan = options.plan(&bench.dir)?;
-    plan.apply().map(|()| plan)
+    apply(options.plan(&bench.dir)?)
+}
+
+/// Applies `plan`, and returns it even if a step is refused. That must be an error.
+fn apply(mut plan: Plan) -> kseg_log::Result<Plan> {
+    let applied = plan.apply();
+    let refused = plan.steps().iter().find(|step| step.kind == StepKind::Refused);
+
+    match (applied, refused) {
+        (Err(kseg_log::Error::Metadata { path, cause }), Some(step)) => {
+            assert!(path == step.path && cause.ends_with(&step.message), "{cause}");
+        }
+        (Err(error), _) => return Err(error),
+        (Ok(()), refused) => assert!(refused.is_none(), "{refused:?}"),
+    }
+    Ok(plan)
 }
 
 fn count(plan: kseg_log::Result<Plan>, kind: StepKind) -> usize {

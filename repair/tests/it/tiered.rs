@@ -120,7 +120,8 @@ impl Broker {
         (repair.sources, repair.truncate) = (self.sources.clone(), truncate);
         let mut plan = repair.plan(&self.path("")).unwrap();
         let refused = plan.steps().iter().any(|step| step.kind == StepKind::Refused);
-        plan.apply().unwrap();
+        let applied = plan.apply();
+        assert_eq!(applied.is_err(), refused, "{applied:?}");
         refused
     }
 

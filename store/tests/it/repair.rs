@@ -5,9 +5,11 @@ mod killed;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, MemoryBackend};
-use kseg_repair::Repair;
+use kseg_io_backends::{Backend, Loss, MemoryBackend, PowerLoss};
+use kseg_repair::{Repair, StepKind, Verifier};
 use kseg_store::{Record, TopicConfig};
+
+use crate::topics::{append, first, offsets, open};
 
 #[test]
 fn a_repaired_store_serves_the_undamaged_records() {
@@ -58,4 +60,29 @@ fn a_repaired_store_serves_the_undamaged_records() {
             "a changed bit in the positions is corrected"
         );
     }
+}
+
+#[test]
+fn one_plan_replays_the_journal_and_repairs_the_rest() {
+    let live = Arc::new(PowerLoss::new());
+    let store = open(live.clone());
+    append(&first(&store, "orders", TopicConfig::new()), 0);
+    store.flush_to_segments().unwrap();
+    append(&first(&store, "other", TopicConfig::new()), 0);
+    let disk = Arc::new(live.after(Loss::Nothing));
+    disk.names().remove("/data/orders-0/00000000000000000000.log".as_ref()).unwrap();
+
+    let mut plan = Repair::new(disk.clone()).plan("/data".as_ref()).unwrap();
+    assert!(plan.needs_second_pass());
+    plan.apply().unwrap();
+
+    assert!(plan.is_empty() && !plan.needs_second_pass());
+    assert!(plan.steps().iter().any(|step| step.kind == StepKind::Lost));
+    assert!(disk.names().lock("/data/.lock".as_ref()).is_err(), "the plan keeps its lock");
+    drop(plan);
+
+    assert!(Verifier::new(&*disk).directory("/data".as_ref()).unwrap().is_healthy());
+    let store = open(disk);
+    assert_eq!(first(&store, "orders", TopicConfig::new()).end_offset(), 1);
+    assert_eq!(offsets(&first(&store, "other", TopicConfig::new())), [0]);
 }
