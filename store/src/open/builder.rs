@@ -178,7 +178,8 @@ impl StoreBuilder {
     /// Sets the interval between checks for retention, compaction and checkpoints. Default: 10 seconds.
     ///
     /// The first check runs after a tenth of the interval. If the store is closed before that, and the interval is at most a
-    /// minute, the shutdown applies retention and compaction to the open topics. With such an interval, a check also runs early
+    /// minute, the shutdown applies retention and compaction instead. In a store with more than 64 partitions, it checks an
+    /// unused topic once per quarter of its time limit, and at least hourly. With such an interval, a check also runs early
     /// once half of the free disk space has been used.
     pub fn maintenance_interval(mut self, interval: Duration) -> Self {
         self.maintenance_interval = interval;

@@ -16,15 +16,11 @@ use crate::open::{losses, positions};
 use crate::space::removals;
 use crate::topics::catalog::{EXTRA_FOLDER, LOAD_THREADS};
 use crate::topics::config::are_lost;
-use crate::topics::dormant::Dormant;
+use crate::topics::dormant::{Dormant, MANAGED_AT_ONCE_MAX};
 use crate::topics::positions::TOPIC;
-use crate::upkeep::maintenance::is_managed;
+use crate::topics::retention::is_managed;
 use crate::write::queue::OnDamage;
 use crate::{Backend, Error, RecoveryReport, Result};
-
-/// The size of a store, in partitions, up to which the topics with retention or compaction are opened at once. A program that
-/// ends before the first maintenance run then still applies their limits. An open that accepts losses opens all topics of such a store.
-const MANAGED_AT_ONCE_MAX: usize = 64;
 
 /// Loads the topics. Those that are unwritable or lack space become unavailable. So do those with lost files, unless the caller
 /// `repairs_losses` and needs the error. `entries` are those of the store's directory.

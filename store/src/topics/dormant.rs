@@ -21,6 +21,10 @@ use crate::topics::catalog::{Catalog, Topics};
 use crate::write::queue::OnDamage;
 use crate::{Error, ErrorKind, Result};
 
+/// The size of a store, in partitions, up to which the topics with retention or compaction are opened at once. A program that
+/// ends before the first maintenance run then still applies their limits. An open that accepts losses opens all topics of such a store.
+pub(crate) const MANAGED_AT_ONCE_MAX: usize = 64;
+
 /// The partitions that need not be opened yet, with their state at the last clean shutdown.
 pub(crate) type Untouched = BTreeMap<TopicPartition, ClosedLog>;
 
@@ -61,6 +65,16 @@ impl Catalog {
             (None, dormant) => (dormant?.id, dormant?.logs.get(index as usize)?.end),
         };
         (found.to_string() == id).then_some(end.get().unsigned_abs())
+    }
+
+    /// Returns whether a partition exists, even if it is not open.
+    pub(crate) fn has_partition(&self, partition: &TopicPartition) -> bool {
+        let index = partition.partition.unsigned_abs();
+        let topics = self.topics.lock();
+
+        let is_open = topics.open.get(&partition.topic).is_some_and(|topic| topic.slots.contains_key(&index));
+        is_open
+            || topics.dormant.get(&partition.topic).is_some_and(|topic| (index as usize) < topic.logs.len())
     }
 
     /// Returns the start offset of a partition, or 0 if it does not exist.

@@ -9,6 +9,11 @@ pub(crate) const SEGMENTS_PER_LIMIT: u8 = 4;
 /// The smallest value of `segment.bytes`.
 pub(crate) const SEGMENT_BYTES_MIN: i32 = 1 << 20;
 
+/// Returns whether retention or compaction applies, which see only the records in the segments.
+pub(crate) fn is_managed(config: &LogConfig, archived: bool) -> bool {
+    config.cleanup_policy.compact || retention_limits(config, archived) != (None, None)
+}
+
 /// Returns the lowest limits of size and age for the segments on disk.
 pub(crate) fn retention_limits(config: &LogConfig, archived: bool) -> (Option<u64>, Option<i64>) {
     let (bytes, ms) = if archived { local_limits(config) } else { (None, None) };

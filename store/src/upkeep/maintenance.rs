@@ -29,18 +29,20 @@ use std::time::Duration;
 use kseg_cleaner::{Manager, ManagerOptions};
 use kseg_format::{Offset, Uuid};
 use kseg_io_backends::internal::as_background;
+use kseg_log::TopicPartition;
 use kseg_log::internal::store::ClosedLog;
 use kseg_log::internal::store::{ErrorClass, StoreLog};
 use kseg_log::runtime::{Scheduler, SystemClock};
-use kseg_log::{LogConfig, TopicPartition};
 
 use super::compaction::{self, Need, Needs};
+use super::overdue;
 use super::repair::{Repairs, repair_known};
 use crate::space::reserve::Permit;
 use crate::sync::{AtomicBool, Instant, Mutex, Ordering};
 use crate::topics::catalog::Catalog;
+use crate::topics::dormant::MANAGED_AT_ONCE_MAX;
 use crate::topics::positions::{self, Positions};
-use crate::topics::retention::{SEGMENTS_PER_LIMIT, retention_limits};
+use crate::topics::retention::{SEGMENTS_PER_LIMIT, is_managed, retention_limits};
 use crate::upkeep::deletion;
 use crate::upkeep::oversized;
 use crate::write::queue::Queue;
@@ -193,14 +195,16 @@ impl Maintenance {
     /// Aborts a running compaction, waits for the current run and prevents further ones.
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
-        if let Some(mut state) = self.state.try_lock() {
-            self.catch_up(&mut state);
-        }
+        let has_caught_up = self.state.try_lock().is_some_and(|mut state| self.catch_up(&mut state));
         self.catalog.dir.set_compaction(None);
 
         let mut state = self.state.lock();
         state.stopped = true;
         state.catch_up = None;
+        if !has_caught_up && self.leaves_work() {
+            overdue::request_inspection(&self.catalog);
+        }
+
         for queue in self.queues().iter().filter(|queue| queue.repairs_itself()) {
             // The loss is recorded, and the next reader finds the damage again.
             if let Err(error) = state.repairs.repair(&self.catalog, queue) {
@@ -209,16 +213,45 @@ impl Maintenance {
         }
     }
 
-    /// Applies the limits if no run has done so. The caller has not asked for that, so errors are only logged.
-    fn catch_up(&self, state: &mut State) {
+    /// Applies the limits if no run has done so, and returns whether it has tried. The caller has not asked for that, so errors
+    /// are only logged.
+    fn catch_up(&self, state: &mut State) -> bool {
         if self.catalog.dir.offline().is_some()
             || state.catch_up.as_ref().is_none_or(|is_postponed| is_postponed())
         {
-            return;
+            return false;
         }
         for error in self.run_locked(state, Work::Limits) {
             tracing::warn!(%error, "cannot apply retention or compaction");
         }
+        true
+    }
+
+    /// Returns whether the appends to a topic that will be dormant after the next open may have left records to remove.
+    fn leaves_work(&self) -> bool {
+        let catalog = &self.catalog;
+        if catalog.partition_count() <= MANAGED_AT_ONCE_MAX
+            || catalog.archive.is_some()
+            || catalog.dir.offline().is_some()
+        {
+            return false;
+        }
+
+        let has_work = |log: &StoreLog| -> Result<bool> {
+            log.write_tail()?;
+            let is_compacted = log.config().cleanup_policy.compact;
+            let is_dirty = is_compacted && (needs_roll(log, false)? || !log.sealed_segments()?.0.is_empty());
+            Ok(is_dirty || overdue::exceeds_limits(log)?)
+        };
+        for topic in catalog.topics().iter().filter(|topic| topic.name != positions::TOPIC) {
+            let changed = topic.slots.values().filter(|slot| slot.end_offset() != slot.closed.end);
+            for log in changed.filter_map(|slot| Some(slot.queue()?.log())) {
+                if is_managed(&log.config(), false) && has_work(log).unwrap_or(true) {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
     fn queues(&self) -> Vec<Arc<Queue>> {
@@ -502,7 +535,7 @@ impl Maintenance {
 
     /// Opens the partitions of the topics that have records for retention or compaction, or deleted ones to free.
     ///
-    /// The run at a shutdown leaves out the dormant topics, so that its cost does not grow with the store.
+    /// A shutdown opens only the dormant topics that are [overdue], so that its cost does not grow with the store.
     fn wake_managed(&self, work: Work) -> Vec<Error> {
         let needs_work = |name: &str, log: &ClosedLog, failed_in_recovery: bool| {
             let is_managed =
@@ -510,16 +543,22 @@ impl Maintenance {
             let is_included = !failed_in_recovery && (work == Work::All || self.catalog.get(name).is_some());
             is_included && (log.has_deleted || (log.size > 0 && is_managed()))
         };
-        let names = self.catalog.with_unopened(needs_work);
-        let wanted =
-            names.iter().take_while(|_| work == Work::Limits || !self.is_stopping.load(Ordering::Relaxed));
-        wanted.filter_map(|name| self.catalog.wake(name).err()).collect()
-    }
-}
+        let mut errors = Vec::new();
+        let mut is_cut_short = work == Work::Limits;
+        for name in self.catalog.with_unopened(needs_work) {
+            if work == Work::All && self.is_stopping.load(Ordering::Relaxed) {
+                is_cut_short = true;
+                break;
+            }
+            errors.extend(self.catalog.wake(&name).err());
+        }
 
-/// Returns whether retention or compaction applies, which see only the records in the segments.
-pub(crate) fn is_managed(config: &LogConfig, archived: bool) -> bool {
-    config.cleanup_policy.compact || retention_limits(config, archived) != (None, None)
+        if is_cut_short {
+            errors
+                .extend(overdue::find(&self.catalog).iter().filter_map(|name| self.catalog.wake(name).err()));
+        }
+        errors
+    }
 }
 
 fn maintain(log: &StoreLog, archived: bool) -> Result<()> {

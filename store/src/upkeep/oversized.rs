@@ -4,9 +4,9 @@
 use std::ops::Range;
 
 use kseg_format::{Batches, Offset};
-use kseg_log::Isolation;
 use kseg_log::cleanup::{Finished, SealedSegment};
 use kseg_log::internal::store::StoreLog;
+use kseg_log::{Isolation, LogConfig};
 
 use crate::topics::retention::SEGMENT_BYTES_MIN;
 use crate::upkeep::deletion::{RECLAIM_BYTES, deleted_bytes};
@@ -18,9 +18,13 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Returns the number of bytes above the size limit, if the log exceeds both twice the limit and the limit plus one
 /// minimum segment.
 pub(super) fn excess_bytes(log: &StoreLog) -> Option<u64> {
-    let config = log.config();
+    excess_of(&log.config(), log.size())
+}
+
+/// Works like [`excess_bytes`] for a log of `size` bytes.
+pub(super) fn excess_of(config: &LogConfig, size: u64) -> Option<u64> {
     let limit = config.retention_size_max().filter(|_| config.cleanup_policy.delete)?;
-    Some(log.size().saturating_sub(limit))
+    Some(size.saturating_sub(limit))
         .filter(|&excess| excess > limit.max(SEGMENT_BYTES_MIN.unsigned_abs().into()))
 }
 

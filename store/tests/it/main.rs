@@ -46,6 +46,7 @@ mod resume;
 mod sample;
 mod scratch;
 #[cfg(target_os = "linux")]
+mod short_runs;
 mod signals;
 mod skip;
 mod slow_readers;
