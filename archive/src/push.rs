@@ -142,6 +142,8 @@ impl Pusher {
     /// - [`Error::Request`] if the archive is unreachable, or old objects cannot be removed.
     /// - [`Error::Local`] if the directory is unreadable, or has lost records that the archive lacks. In that case the
     ///   intact records are uploaded, and the archive lists the gaps.
+    /// - [`Error::Local`] if the directory has a log that is not one of its partitions, such as a standalone log. The partitions
+    ///   are uploaded.
     pub fn push(&mut self, mut progress: impl FnMut(Progress)) -> Result<PushReport> {
         let outcome = self.upload(&mut progress)?;
         outcome.check().map(|()| outcome.report)

@@ -161,7 +161,10 @@ impl Restore {
     /// The archive is only read, and its writer may be running. Gaps that it already lists do not fail the call, so check
     /// [`is_complete`](RestoreReport::is_complete).
     ///
-    /// Only its owner can access `dir` afterwards. After an error or a crash, it does not open. The next restore into it keeps
+    /// Only its owner can access `dir` afterwards. If its mode cannot be changed, the call fails, unless `dir` is no more readable
+    /// than a `file://` archive.
+    ///
+    /// After an error or a crash, `dir` does not open. The next restore into it keeps
     /// what was downloaded before a crash or a failed request, and any download of more than 16 MiB.
     ///
     /// With [`topic`](Self::topic), `dir` can also be a closed store that lacks those topics. They are added with new ids, as
@@ -230,7 +233,7 @@ impl Restore {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<RestoreReport> {
         let bucket = &self.archive.bucket;
-        target.lock()?;
+        target.lock(&self.archive)?;
         let (mut reloads, mut unusable) = (0, BTreeMap::new());
         let mut restore = || loop {
             let plan = bucket.retry(|| Plan::new(self, &state, &unusable));

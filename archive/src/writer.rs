@@ -44,8 +44,11 @@ use std::time::Duration;
 
 use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
+use kseg_io_backends::internal::Readers;
 use kseg_log::runtime::{Clock, SystemClock};
-use kseg_store::internal::{Cut, DELETED_TOPIC_PREFIX, Failure, POSITIONS_TOPIC, Readers, Source};
+use kseg_store::internal::{
+    Cut, DELETED_TOPIC_PREFIX, Failure, POSITIONS_TOPIC, Source, check_no_other_logs,
+};
 
 pub(crate) use self::broker::Broker;
 pub(crate) use self::commit::Head;
@@ -380,6 +383,12 @@ impl Upload<'_> {
         self.last_cut = None;
         if let Some(damage) = &cut.damage {
             self.outcome.add(Severity::Failure, damage.clone());
+        }
+        // An open store promises to upload only its own topics.
+        if self.writer.mode != Mode::Attached
+            && let Err(error) = check_no_other_logs(source.backend(), source.path(), cut)
+        {
+            self.outcome.add(Severity::Failure, error.to_string());
         }
         let positions = self.writer.positions.read(source, cut);
         note(&mut self.outcome, positions.map(|positions| draft.positions.extend(positions)))?;

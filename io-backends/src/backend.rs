@@ -12,6 +12,7 @@
 //! - `EINTR` is never returned.
 
 pub(crate) mod probe;
+pub(crate) mod real_path;
 pub(crate) mod relief;
 
 use std::ffi::OsString;
@@ -109,6 +110,16 @@ pub trait Namespace: Debug + Send + Sync {
 
     /// Returns the metadata of `path`, or `None` if it does not exist. Follows symbolic links.
     fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError>;
+
+    /// Returns the operating system's absolute path for `path`, without symbolic links. Returns `None` if `path` does not
+    /// exist, or is not a real file or directory.
+    ///
+    /// A backup needs it to keep the copy as private as its source. The default calls [`stat`](Self::stat), and returns the
+    /// path that reaches a built-in backend on this thread, or else `path` if the real file has the same modification time.
+    /// Override it if the backend translates paths and makes its own system calls.
+    fn real_path(&self, path: &Path) -> Result<Option<PathBuf>, IoError> {
+        real_path::observe(self, path)
+    }
 
     /// Atomically renames a file or directory, replacing any file or empty directory at `to`. Open handles
     /// are unaffected.

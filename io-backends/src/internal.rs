@@ -1,5 +1,6 @@
 //! The items that only other kseg crates use. They can change in any release.
 
+pub use crate::access::Readers;
 pub use crate::append::flush_mark::unflushed_from;
 pub use crate::backend::relief::{FreeSpace, Relief};
 pub use crate::engine::anchored::DirAnchor;

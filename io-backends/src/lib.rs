@@ -143,6 +143,7 @@
 #[doc = include_str!("../README.md")]
 mod readme {}
 
+mod access;
 mod align;
 mod append;
 mod append_plan;

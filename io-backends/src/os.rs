@@ -1,5 +1,6 @@
 //! Operating system facilities shared by the engines.
 
+pub(crate) mod acl;
 pub(crate) mod activity;
 #[allow(unsafe_code, reason = "allocates aligned memory")]
 pub(crate) mod aligned_buf;

@@ -14,6 +14,7 @@ mod cut;
 mod evidence;
 mod manifest;
 mod open_store;
+mod other_logs;
 mod positions;
 mod restored;
 mod scan;
@@ -31,13 +32,14 @@ use kseg_io_backends::IoError;
 use kseg_io_backends::internal::{FileLimit, as_background};
 use kseg_log::read::ReadError;
 
-pub use self::access::Readers;
+pub use self::access::readers_of;
 pub use self::commit::CONFIG_FILE;
 pub(crate) use self::commit::finish_interrupted;
 use self::copier::Copier;
 pub use self::cut::{Cut, ID_FILE, Listing, Source, Span};
 pub use self::manifest::{TopicEntry, topics_file};
 pub use self::open_store::OpenStore;
+pub use self::other_logs::check_no_other_logs;
 pub use self::restored::{SideFiles, closed_store_files, write_side_files};
 pub use self::scan::Directory;
 use self::snapshot::Snapshot;
@@ -93,13 +95,15 @@ impl Store {
     /// next to the previous backup. After an error or a crash, `path` opens as the previous backup or as the new one.
     /// An unfinished first backup does not open.
     ///
-    /// Each call takes the access to `path` from the users who cannot read the store.
+    /// Each call takes the access to `path` from the users who cannot read the store, by their modes and POSIX ACLs. It fails
+    /// if it cannot, as on a disk without modes, and a first backup then leaves nothing behind.
     ///
     /// Offloaded records are not copied. The copy names their archive, and reads them when it is opened with it.
     ///
     /// # Errors
     /// - [`Error::InvalidInput`] if `path` is inside a store, is neither empty nor a backup of this store, was written
     ///   to since the last backup, or has records that this store lacks. Nothing is changed.
+    /// - [`Error::InvalidInput`] if the store's directory has a log that is not one of its partitions, such as a standalone log.
     /// - [`Error::Locked`] if `path` is open or another backup is writing to it.
     /// - [`Error::Storage`] after an I/O error, or if a record to copy is corrupt or lost.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<BackupReport> {
@@ -111,6 +115,10 @@ impl Store {
             ))
         };
         let copy = || {
+            other_logs::check(&*catalog.backend, catalog.dir.path(), &|partition| {
+                catalog.has_partition(partition)
+            })?;
+
             let mut source = Snapshot::new(&self.shared);
             run(&mut source, catalog.reserve.outside.clone(), path.as_ref(), &mut |_, _| {}, missing)
         };
@@ -161,7 +169,10 @@ impl ReadOnlyStore {
     /// # Errors
     /// The same as [`Store::backup`]. Also fails if the writer outruns all 200 cuts.
     pub fn backup(&self, path: impl AsRef<Path>, mut progress: impl FnMut(u64, u64)) -> Result<BackupReport> {
-        copy_directory(Directory::open(self.backend.clone(), &self.path)?, path.as_ref(), &mut progress)
+        let source = Directory::open(self.backend.clone(), &self.path)?;
+        check_no_other_logs(&*self.backend, &self.path, &source.topics()?)?;
+
+        copy_directory(source, path.as_ref(), &mut progress)
     }
 }
 

@@ -10,6 +10,7 @@ use kseg_format::checkpoint::checkpoint_files::{
 use kseg_format::checkpoint::print_offsets;
 use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
 use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::internal::Readers;
 use kseg_io_backends::{Held, IoError, Kind, wait_all};
 use kseg_log::directory::{CLUSTER_METADATA_TOPIC, LoadOptions};
 use kseg_log::internal::files::dir_lock::{self, LOCK};
@@ -19,15 +20,15 @@ use kseg_log::internal::store::is_closed_store;
 use kseg_log::{LogDir, LogDirOptions};
 use kseg_repair::Repair;
 use kseg_store::internal::{
-    CONFIG_FILE, ID_FILE, RESTORE_STAGING, Readers, TopicEntry, closed_store_files, create_marked,
-    move_entry, positions_file, topics_file, write_notice,
+    CONFIG_FILE, ID_FILE, RESTORE_STAGING, TopicEntry, closed_store_files, create_marked, move_entry,
+    positions_file, topics_file, write_notice,
 };
 use kseg_store::{Backend, Store};
 
 use super::RestoreReport;
 use super::folders::Folder;
 use super::plan::Plan;
-use crate::manifest::RESTORED_FILE;
+use crate::manifest::{RESTORED_FILE, TOPICS};
 use crate::read::read_object;
 use crate::report::to_time;
 use crate::sync::try_map;
@@ -91,20 +92,29 @@ impl Target {
     }
 
     /// Keeps out other restores, stores and users, and marks the directory as unfinished.
-    pub(super) fn lock(&mut self) -> Result<()> {
+    pub(super) fn lock(&mut self, archive: &Archive) -> Result<()> {
         let backend = self.backend.clone();
         let names = backend.names();
-        if names.stat(&self.dir).map_err(Error::local)?.is_none() {
-            create_marked(&*backend, &self.dir).map_err(Error::local)?;
-        }
+
+        // An archive does not record who could read its source. A local one shows who can read the records anyway.
+        let created = match (self.create(&Readers::NOBODY), &archive.bucket.location.directory) {
+            (Err(_), Some(root)) => self.create(&Readers::of(&*backend, &root.join(TOPICS), &|_| true)),
+            (created, _) => created,
+        };
+        created.map_err(Error::local)?;
         names.sync_ancestors(&self.dir).map_err(Error::local)?;
 
         self.lock = Some(dir_lock::lock(names, &self.dir).map_err(Error::local)?);
         self.check_unused()?;
-        write_notice(&*backend, &self.dir, NOTICE).map_err(Error::local)?;
+        write_notice(&*backend, &self.dir, NOTICE).map_err(Error::local)
+    }
 
-        // An archive does not record who could read its source.
-        Readers::Nobody.restrict(&*backend, &self.dir).map_err(Error::local)
+    /// Creates the directory unless it exists, and lets only `readers` enter it.
+    fn create(&self, readers: &Readers) -> Result<(), IoError> {
+        if self.backend.names().stat(&self.dir)?.is_none() {
+            create_marked(&*self.backend, &self.dir, readers)?;
+        }
+        readers.restrict(&*self.backend, &self.dir)
     }
 
     /// Leaves only the notice after `error`, unless the next restore should continue the download.
@@ -315,6 +325,7 @@ impl Target {
     /// Builds the missing side files of a partition, and fills its gaps with empty batches.
     fn repair(&self, partition: &TopicPartition) -> Result<()> {
         let plan = Repair::new(self.backend.clone()).plan(&self.dir.join(partition.to_string()));
-        plan.and_then(|mut plan| plan.apply()).map(drop).map_err(Error::local)
+        // A refused step concerns what the source lacked too, or a gap that the report lists.
+        plan.and_then(|mut plan| plan.apply_pass()).map_err(Error::local)
     }
 }

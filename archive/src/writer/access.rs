@@ -2,8 +2,9 @@
 //!
 //! If the archive's folder has other contents, only the archive's own subfolders are changed.
 
+use kseg_io_backends::internal::Readers;
 use kseg_io_backends::{Backend, IoError, StdBackend};
-use kseg_store::internal::{Readers, Source};
+use kseg_store::internal::{Source, readers_of};
 
 use super::Writer;
 use crate::manifest::{FILES, MANIFESTS, TOPICS};
@@ -16,23 +17,24 @@ impl Writer {
     /// Each upload calls this, because the previous one may have removed an empty folder.
     pub(super) fn restrict_access(&mut self, source: &dyn Source) -> Result<(), IoError> {
         let Some(root) = &self.head.bucket.location.directory else { return Ok(()) };
-        let readers = *self.readers.get_or_insert_with(|| Readers::of(source.backend(), source.path()));
-        if readers == Readers::Everyone {
+        let readers = self.readers.get_or_insert_with(|| readers_of(source.backend(), source.path()));
+        if *readers == Readers::EVERYONE {
             return Ok(());
         }
 
         let backend = StdBackend::new();
         let names = backend.names();
-        names.create_dir_durably(root)?;
-        let entries = names.list_names(root)?;
-        if entries.iter().all(|entry| FOLDERS.iter().any(|name| entry.name == *name)) {
-            return readers.restrict(&backend, root);
-        }
+        let entries = if names.stat(root)?.is_some() { names.list_names(root)? } else { Vec::new() };
+        let is_own = entries.iter().all(|entry| FOLDERS.iter().any(|name| entry.name == *name));
 
         // Other users may need the rest of a shared folder.
-        for folder in FOLDERS.map(|name| root.join(name)) {
-            names.create_dir_durably(&folder)?;
-            readers.restrict(&backend, &folder)?;
+        let folders = if is_own { vec![root.clone()] } else { FOLDERS.map(|name| root.join(name)).into() };
+        for folder in folders {
+            let is_new = names.stat(&folder)?.is_none();
+            readers.create(&backend, &folder)?;
+            if is_new {
+                names.sync_ancestors(&folder)?;
+            }
         }
         Ok(())
     }

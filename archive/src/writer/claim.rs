@@ -8,8 +8,8 @@ use kseg_store::internal::{Cut, POSITIONS_TOPIC, Source};
 use super::isolation::{is_unreadable_partition, readable_cut};
 use super::local::{Local, folder_id};
 use super::{ATTEMPTS, Mode, Stop, Writer, retry};
-use crate::Result;
 use crate::manifest::{ArchiveManifest, Origin, topic_key};
+use crate::{Error, Result};
 
 /// The grace period of a new archive.
 const GRACE_MS: i64 = 7 * 86_400_000;
@@ -63,6 +63,7 @@ impl Writer {
                 .values()
                 .all(|span| span.offloaded.as_ref().is_none_or(|one| one.start >= span.start))
             {
+                self.restrict_access(source).map_err(Error::local)?;
                 self.head.commit(first.clone())?;
             }
             return Ok(first);

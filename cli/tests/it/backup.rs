@@ -7,7 +7,7 @@ use kseg_store::{Codec, Record, Store, TopicConfig};
 use serde_json::Value;
 
 use crate::fixture::{Fixture, assert_has};
-use crate::run::{all, bad, command, folder, good};
+use crate::run::{Unprivileged, all, bad, command, folder, good};
 
 #[test]
 fn backup_copies_a_store_that_another_process_has_open() {
@@ -167,4 +167,59 @@ fn copies_have_the_logged_configuration_of_a_running_directory() {
     fixture.ok(&format!("archive push d {url}"));
     fixture.ok(&format!("archive restore {url} restored"));
     assert_has(&fixture.read("restored/kseg-config.json"), "987654321");
+}
+
+#[test]
+fn backup_and_push_fail_for_a_standalone_log_in_the_source() {
+    let dir = folder();
+    good(dir.path(), &["append", "data/events-0"], b"one\n");
+    let log = kseg_log::Log::open(dir.path().join("elsewhere/wal")).unwrap();
+    log.append_record(None, Some(b"entry")).unwrap();
+    log.close().unwrap();
+    fs::rename(dir.path().join("elsewhere/wal"), dir.path().join("data/wal")).unwrap();
+    let archive = format!("file://{}/archive", dir.path().display());
+
+    assert_has(&bad(dir.path(), &["backup", "data", "copy"], 1), "data/wal; move them out");
+    assert!(!dir.path().join("copy").exists());
+    assert_has(&bad(dir.path(), &["archive", "push", "data", &archive], 1), "data/wal; move them out");
+
+    good(dir.path(), &["archive", "restore", &archive, "restored"], b"");
+    assert_eq!(good(dir.path(), &["cat", "restored/events-0"], b""), b"one\n");
+}
+
+#[test]
+fn a_copy_that_cannot_be_made_private_leaves_nothing_behind() {
+    if !rustix::process::geteuid().is_root() {
+        return crate::skip::skip("root", "only root can create another user's folder");
+    }
+    let dir = folder();
+    good(dir.path(), &["append", "data/events-0"], b"one\n");
+    let user = Unprivileged::new(dir.path());
+    user.permit(&dir.path().join("data"), 0o700);
+    let url = |name: &str| format!("file://{}/{name}", dir.path().display());
+    assert!(user.run(&["archive", "push", "data", &url("archive")]).status.success());
+
+    let volume = dir.path().join("volume");
+    let commands = |target: &str| {
+        [
+            vec!["backup".to_owned(), "data".to_owned(), target.to_owned()],
+            vec!["archive".to_owned(), "push".to_owned(), "data".to_owned(), url(target)],
+            vec!["archive".to_owned(), "restore".to_owned(), url("archive"), target.to_owned()],
+        ]
+    };
+    let run = |args: Vec<String>| user.run(&Vec::from_iter(args.iter().map(String::as_str)));
+
+    for (into_volume, into_subfolder) in commands("volume").into_iter().zip(commands("volume/copy")) {
+        fs::create_dir(&volume).unwrap();
+        std::os::unix::fs::chown(&volume, Some(0), Some(0)).unwrap();
+        user.permit(&volume, 0o777);
+
+        let refused = run(into_volume);
+        assert_has(&String::from_utf8_lossy(&refused.stderr), "use a new subfolder");
+        assert!(!refused.status.success());
+        assert_eq!(fs::read_dir(&volume).unwrap().count(), 0);
+
+        assert!(run(into_subfolder).status.success());
+        fs::remove_dir_all(&volume).unwrap();
+    }
 }

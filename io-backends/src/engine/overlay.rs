@@ -43,7 +43,7 @@ const PART: usize = 64 << 10;
 /// a new overlay to see the current state.
 ///
 /// ```
-/// use std::path::Path;
+/// use std::path::{Path, PathBuf};
 /// use std::sync::Arc;
 ///
 /// use kseg_io_backends::{Backend, Overlay, open};
@@ -340,6 +340,10 @@ impl Namespace for Names {
 
     fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError> {
         self.0.stat(&self.0.tree.lock(), &plain(path))
+    }
+
+    fn real_path(&self, _path: &Path) -> Result<Option<PathBuf>, IoError> {
+        Ok(None)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {

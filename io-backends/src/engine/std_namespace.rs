@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use rustix::fs::OFlags;
 
+use crate::backend::real_path::canonical;
 use crate::backend::{Entry, Kind, Namespace, Stat, combine};
 use crate::error::{IoError, Verdict};
 use crate::op::Done;
@@ -78,6 +79,10 @@ impl Namespace for StdNames {
 
     fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError> {
         named("stat", path, stat)
+    }
+
+    fn real_path(&self, path: &Path) -> Result<Option<PathBuf>, IoError> {
+        canonical(path, &resolve(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
@@ -214,7 +219,7 @@ impl Namespace for StdNames {
 
     fn available_space(&self, path: &Path) -> Option<u64> {
         let stat = rustix::fs::statvfs(&*resolve(path)).ok()?;
-        usable_bytes(&stat, || rustix::process::geteuid().is_root())
+        usable_bytes(&stat, platform::is_host_root)
     }
 }
 
@@ -394,6 +399,40 @@ mod tests {
             assert_eq!(usable_bytes(&stat, || false), for_user);
             assert_eq!(usable_bytes(&stat, || true), for_root);
         }
+    }
+
+    #[test]
+    #[cfg(not(portable))]
+    fn root_of_a_user_namespace_has_no_reserved_blocks() {
+        use std::os::unix::process::CommandExt;
+        use std::process::Command;
+
+        const CHILD: &str = "KSEG_IN_USER_NAMESPACE";
+        let is_root = rustix::process::geteuid().is_root();
+        if std::env::var_os(CHILD).is_some() {
+            assert!(is_root && !platform::is_host_root());
+            return;
+        }
+
+        let in_namespace = |program: &str| {
+            let mut command = Command::new("unshare");
+            command.args(["--map-root-user", program]).current_dir("/");
+            if is_root {
+                command.uid(65534).gid(65534);
+            }
+            command
+        };
+        if !in_namespace("true").output().is_ok_and(|output| output.status.success()) {
+            return crate::skip::skip("user-namespaces", "`unshare` fails");
+        }
+
+        // The other user may be unable to reach the program by its path.
+        let program = File::open(std::env::current_exe().unwrap()).unwrap();
+        let mut child = in_namespace("/proc/self/fd/0");
+        child.stdin(program).args(["--exact", std::thread::current().name().unwrap()]).env(CHILD, "1");
+
+        let output = child.output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed"), "{output:?}");
     }
 
     #[test]

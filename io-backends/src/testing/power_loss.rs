@@ -57,7 +57,7 @@ use crate::wrapper::request::Call;
 /// This includes a sync that fails in a [`Faulty`](crate::Faulty) wrapper.
 ///
 /// ```
-/// use std::path::Path;
+/// use std::path::{Path, PathBuf};
 ///
 /// use kseg_io_backends::{Backend, Loss, OpenHow, PowerLoss, appender};
 ///
@@ -470,6 +470,10 @@ impl Namespace for PowerLoss {
 
     fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError> {
         self.look("stat", path, || self.inner.names().stat(path))?
+    }
+
+    fn real_path(&self, _path: &Path) -> Result<Option<PathBuf>, IoError> {
+        Ok(None)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {

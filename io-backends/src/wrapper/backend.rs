@@ -1,6 +1,6 @@
 //! A backend whose calls pass through a [`Wrapper`].
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -90,6 +90,10 @@ impl<W: Wrapper> Namespace for Wrapped<W> {
 
     fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError> {
         self.run(Request::on_path(Call::Stat, path), |names| names.stat(path))
+    }
+
+    fn real_path(&self, path: &Path) -> Result<Option<PathBuf>, IoError> {
+        self.run(Request::on_path(Call::Stat, path), |names| names.real_path(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {

@@ -1,7 +1,7 @@
 //! The description of a call that a wrapper receives.
 
 use std::borrow::Cow;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -43,7 +43,7 @@ pub enum Call {
     CreateDir,
     /// A call to [`Namespace::list`] or [`Namespace::list_names`].
     List,
-    /// A call to [`Namespace::stat`].
+    /// A call to [`Namespace::stat`] or [`Namespace::real_path`].
     Stat,
     /// A call to [`Namespace::rename`]. It is matched and counted by the source path.
     Rename,
@@ -256,6 +256,7 @@ impl<T: Outcome> Outcome for Option<T> {
 
 impl Outcome for u64 {}
 impl Outcome for Stat {}
+impl Outcome for PathBuf {}
 impl Outcome for Vec<Entry> {}
 impl Outcome for Bytes {}
 impl Outcome for MappedRegion {}

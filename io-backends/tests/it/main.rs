@@ -1,6 +1,7 @@
 //! Behaviour of the crate, seen from outside.
 #![cfg(not(loom))]
 
+mod access;
 mod anchor;
 mod buffers;
 #[cfg(feature = "testing")]

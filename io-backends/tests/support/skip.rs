@@ -28,6 +28,8 @@ const FACILITIES: &[&str] = &[
     "seccomp",
     "rlimit",
     "root",
+    "acl",
+    "user-namespaces",
 ];
 
 thread_local! {

@@ -16,7 +16,7 @@ use super::commit::{self, LOCK, STAGING};
 use super::cut::{Cut, Source, directory_identity};
 use super::manifest::{self, BackupManifest};
 use super::scan::Directory;
-use super::{Failure, Readers, create_marked, write_notice};
+use super::{Failure, create_marked, readers_of, write_notice};
 use crate::topics::positions::{self, Key, Overflow};
 use crate::{Backend, Error, Result};
 
@@ -44,14 +44,17 @@ impl Target {
         if path.parent().is_some_and(|parent| exists(parent.join(LogDir::TOPICS_FILE))) {
             return Err(refusal(&path, "it is inside another store"));
         }
+        let readers = readers_of(source.backend(), source.path());
         match names.stat(&path).map_err(Error::storage)? {
-            None => create_marked(&*backend, &path).map_err(Error::storage)?,
+            None => create_marked(&*backend, &path, &readers).map_err(Error::storage)?,
             Some(stat) if stat.kind != Kind::Dir => return Err(refusal(&path, "it is not a directory")),
             Some(_) => {}
         }
         inspect::check_version(&*backend, &path)?;
-        // The first check keeps a lock file out of an unrelated directory.
-        check_kind(&*backend, &path)?;
+        // The first check keeps a lock file out of an unrelated directory, and out of one that cannot be made private.
+        if check_kind(&*backend, &path)? {
+            readers.restrict(&*backend, &path).map_err(Error::storage)?;
+        }
         let lock = commit::lock(&*backend, &path)?;
         if check_kind(&*backend, &path)? {
             // A later backup finds the mark and does not sync the directory's name again.
@@ -70,7 +73,6 @@ impl Target {
             target.check_unwritten()?;
         }
 
-        let readers = Readers::of(source.backend(), source.path());
         readers.restrict(&*target.backend, &target.path).map_err(Error::storage)?;
         target.backend.names().create_dir_durably(&target.staging).map_err(Error::storage)?;
         Ok(target)
@@ -345,8 +347,11 @@ fn resolve(backend: &dyn Backend, path: &Path) -> Result<PathBuf> {
             Component::ParentDir => _ = resolved.pop(),
             other => resolved.push(other),
         }
-        if backend.name() != "memory" {
-            resolved = resolved.canonicalize().unwrap_or(resolved);
+        // A backend that translates paths would not understand the result.
+        if let Ok(Some(real)) = backend.names().real_path(&resolved)
+            && resolved.canonicalize().is_ok_and(|direct| direct == real)
+        {
+            resolved = real;
         }
     }
     Ok(resolved)

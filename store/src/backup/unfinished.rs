@@ -4,17 +4,18 @@
 #![allow(clippy::missing_errors_doc, reason = "a hidden interface between pinned crates")]
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use kseg_io_backends::IoError;
+use kseg_io_backends::internal::Readers;
 use kseg_log::LogDir;
 use kseg_log::internal::own_files::UNFINISHED_COPY;
 
 use crate::Backend;
 
-/// Creates the missing directory `path` together with its marker.
-pub fn create_marked(backend: &dyn Backend, path: &Path) -> Result<(), IoError> {
+/// Creates the missing directory `path` together with its marker, so that only `readers` can enter it.
+pub fn create_marked(backend: &dyn Backend, path: &Path, readers: &Readers) -> Result<(), IoError> {
     let names = backend.names();
 
     // The next attempt reuses a folder that a crash has left.
@@ -22,20 +23,28 @@ pub fn create_marked(backend: &dyn Backend, path: &Path) -> Result<(), IoError> 
     path.file_name().hash(&mut hasher);
     let temporary = path.with_file_name(format!(".{UNFINISHED_COPY}.{:016x}", hasher.finish()));
 
-    let created = mark_new(backend, &temporary).and_then(|()| names.rename(&temporary, path));
+    let created = mark_new(backend, &temporary, readers).and_then(|()| names.rename(&temporary, path));
     let Err(error) = created else { return Ok(()) };
 
     // The first error matters more.
     let _ = names.remove_dir_all(&temporary);
     if error.kind() == ErrorKind::CrossesDevices {
-        return mark_new(backend, path);
+        return mark_new(backend, path, readers);
     }
     // The lock decides between two concurrent copies.
-    if names.stat(path)?.is_some() { Ok(()) } else { Err(error) }
+    if names.stat(path)?.is_some() { Ok(()) } else { Err(naming(path, error)) }
 }
 
-fn mark_new(backend: &dyn Backend, folder: &Path) -> Result<(), IoError> {
-    backend.names().create_dir_all(folder)?;
+/// Names `path` in place of its temporary folder, if `error` refuses the access to that.
+fn naming(path: &Path, error: IoError) -> IoError {
+    if error.kind() != ErrorKind::PermissionDenied {
+        return error;
+    }
+    IoError::new(error.op(), path, io::Error::new(error.kind(), error.io_error().to_string()))
+}
+
+fn mark_new(backend: &dyn Backend, folder: &Path, readers: &Readers) -> Result<(), IoError> {
+    readers.create(backend, folder)?;
     mark(backend, folder)
 }
 

@@ -186,6 +186,10 @@ impl Namespace for Tree {
         Ok(self.nodes.lock().get(path.as_os_str()).map(|node| Stat { identity, ..node.stat() }))
     }
 
+    fn real_path(&self, _path: &Path) -> Result<Option<PathBuf>, IoError> {
+        Ok(None)
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
         let failed = |kind: io::ErrorKind| Err(IoError::new("rename", from, kind.into()));
         let (old, new) = (normal(from), normal(to));

@@ -283,6 +283,27 @@ pub(crate) fn file_system_at(path: &Path) -> FileSystem {
     file_system_from(rustix::fs::statfs(path))
 }
 
+/// Returns the POSIX access ACL of `path` in the kernel's format, if it has more entries than the mode.
+pub(crate) fn access_acl(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    /// `XATTR_SIZE_MAX`.
+    const BYTES_MAX: usize = 64 << 10;
+
+    let mut bytes = Vec::with_capacity(BYTES_MAX);
+    match rustix::fs::getxattr(path, "system.posix_acl_access", rustix::buffer::spare_capacity(&mut bytes)) {
+        Ok(_) => Ok(Some(bytes)),
+        Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// Returns whether this process may use the blocks that a file system reserves for root.
+///
+/// Source: Linux, `ext4_has_free_clusters`, which requires the host's root or a capability in the initial user namespace.
+pub(crate) fn is_host_root() -> bool {
+    // The host's root owns `/proc`. A user namespace shows it as 0 only if its own root is that user.
+    rustix::process::geteuid().is_root() && rustix::fs::stat("/proc").is_ok_and(|proc| proc.st_uid == 0)
+}
+
 fn file_system_from(stat: Result<StatFs, Errno>) -> FileSystem {
     // The field's type depends on the target, and only its low 32 bits are used.
     match stat.map(|stat| i128::from(stat.f_type) as u32) {

@@ -93,6 +93,14 @@ pub(crate) fn file_system_at(_: &Path) -> FileSystem {
     FileSystem::Other
 }
 
+pub(crate) fn access_acl(_: &Path) -> io::Result<Option<Vec<u8>>> {
+    Ok(None)
+}
+
+pub(crate) fn is_host_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
 pub(crate) fn can_reopen_writable(_: &File) -> bool {
     false
 }

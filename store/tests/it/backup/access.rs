@@ -14,11 +14,11 @@ use crate::topics::{append, builder, first, memory, offsets, open};
 
 const SEGMENT: &str = "data/events-0/00000000000000000000.log";
 
-fn set_mode(path: &Path, mode: u32) {
+pub(super) fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-fn mode(path: &Path) -> u32 {
+pub(super) fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
 
