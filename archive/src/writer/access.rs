@@ -12,6 +12,16 @@ use crate::manifest::{FILES, MANIFESTS, TOPICS};
 const FOLDERS: [&str; 3] = [MANIFESTS, TOPICS, FILES];
 
 impl Writer {
+    /// Restricts a local archive that does not exist yet, before the first object is stored. An existing one may belong to
+    /// another directory, so it waits for the claim.
+    pub(super) fn restrict_new(&mut self, source: &dyn Source) -> Result<(), IoError> {
+        let Some(root) = &self.head.bucket.location.directory else { return Ok(()) };
+
+        // The claim reports an archive that cannot be examined.
+        let is_new = matches!(StdBackend::new().names().stat(&root.join(MANIFESTS)), Ok(None));
+        if is_new { self.restrict_access(source) } else { Ok(()) }
+    }
+
     /// Takes the access to a local archive from the users who cannot read `source`.
     ///
     /// Each upload calls this, because the previous one may have removed an empty folder.

@@ -17,6 +17,7 @@ const GRACE_MS: i64 = 7 * 86_400_000;
 impl Writer {
     /// Checks that the directory may write to the archive, and creates an archive that does not exist.
     pub(crate) fn claim(&mut self, source: &mut dyn Source) -> Result<()> {
+        self.restrict_new(source).map_err(Error::local)?;
         self.head.bucket.expect_reply();
         self.head.refresh()?;
         let mut attempt = 0;
@@ -63,7 +64,6 @@ impl Writer {
                 .values()
                 .all(|span| span.offloaded.as_ref().is_none_or(|one| one.start >= span.start))
             {
-                self.restrict_access(source).map_err(Error::local)?;
                 self.head.commit(first.clone())?;
             }
             return Ok(first);

@@ -326,7 +326,8 @@ fn trim_needs_force_and_deletes_only_local_segments() {
         for force in [false, true] {
             let mut trim = Trim::new(backend());
             (trim.sources, trim.force, trim.max_bytes) = (broker.sources.clone(), force, Some(0));
-            trim.plan(&broker.path("t-0")).unwrap().apply().unwrap();
+            let applied = trim.plan(&broker.path("t-0")).unwrap().apply();
+            assert_eq!(applied.is_ok(), force, "{applied:?}");
             assert_eq!(broker.files().contains_key(&format!("{:020}.log", 30)), !force);
             assert_eq!(broker.history(), HISTORY);
         }

@@ -22,9 +22,13 @@ const NAMED_MAX: usize = 10;
 /// Fails if the data directory `root` has a log that is not in `cut`, which was taken from its files.
 pub fn check_no_other_logs(backend: &dyn Backend, root: &Path, cut: &Cut) -> Result<()> {
     check(backend, root, &|partition| {
-        let is_listed = cut.partitions.contains_key(partition) || cut.unreadable.contains_key(partition);
+        if cut.partitions.contains_key(partition) || cut.unreadable.contains_key(partition) {
+            return true;
+        }
+
         // Any other partition is newer than the cut, or is being deleted.
-        is_listed || !has_own_checkpoint(backend, &root.join(partition.to_string()))
+        let folder = root.join(partition.to_string());
+        check_topic_name(&partition.topic).is_ok() && !has_own_checkpoint(backend, &folder)
     })
 }
 
@@ -45,9 +49,7 @@ pub(super) fn check(
         let folder = root.join(&entry.name);
 
         match parse_dir_name(&name) {
-            Ok((partition, DirKind::Current))
-                if partition.to_string() == name && check_topic_name(&partition.topic).is_ok() =>
-            {
+            Ok((partition, DirKind::Current)) if partition.to_string() == name => {
                 if !is_copied(&partition) && is_foreign(backend, root, &partition)? {
                     logs.push(folder);
                 }
@@ -68,8 +70,10 @@ fn is_foreign(backend: &dyn Backend, root: &Path, partition: &TopicPartition) ->
     let id = topic_id(backend, &folder).ok();
 
     // A partition has no records until its topic lists it, so the folder is examined first.
-    let has_contents = |entry: &Entry| entry.len > 0 && is_file_of_log(entry);
-    if !list(backend, &folder)?.iter().any(has_contents) {
+    let is_log = || -> Result<bool> {
+        Ok(list(backend, &folder)?.iter().any(|entry| entry.len > 0 && is_file_of_log(entry)))
+    };
+    if !is_log()? {
         return Ok(false);
     }
 
@@ -77,10 +81,14 @@ fn is_foreign(backend: &dyn Backend, root: &Path, partition: &TopicPartition) ->
     let topic = snapshot.topics()?.get(&partition.topic);
     let is_listed = topic.is_some_and(|topic| partition.partition < topic.partitions);
     let folders = snapshot.folders().map_err(Error::storage)?;
-    let is_present = folders.iter().any(|one| one.path == folder && one.state == FolderState::Present);
+    let is_removed = folders.iter().any(|one| one.path == folder && one.state == FolderState::Deleted);
     let is_deleted = id.flatten().is_some_and(|id| snapshot.has_deleted(id));
+    if is_listed || is_removed || is_deleted {
+        return Ok(false);
+    }
 
-    Ok(is_present && !is_listed && !is_deleted && topic_id(backend, &folder).ok() == id)
+    // A deletion may have finished before the snapshot.
+    Ok(is_log()? && topic_id(backend, &folder).ok() == id)
 }
 
 /// Adds `folder` to `logs` if it is a log, and otherwise the logs in it.

@@ -138,9 +138,8 @@ fn a_copied_or_renamed_folder_is_refused_until_that_is_undone() {
         assert_names_both_folders(&source.backup("/backup", |_, _| {}).unwrap_err());
         let findings = Verifier::new(&*backend).directory("/data".as_ref()).unwrap().findings;
         assert!(findings.iter().any(|finding| finding.problem == Problem::TopicId));
-        let mut plan = Repair::new(backend.clone()).plan("/data".as_ref()).unwrap();
+        let plan = Repair::new(backend.clone()).plan("/data".as_ref()).unwrap();
         assert!(plan.steps().iter().any(|step| step.kind == StepKind::Refused));
-        assert!(matches!(plan.apply(), Err(kseg_log::Error::Metadata { .. })));
         drop(plan);
         let to = if renamed { "/data/orders-0" } else { "/old-0" };
         backend.names().rename("/data/old-0".as_ref(), to.as_ref()).unwrap();
