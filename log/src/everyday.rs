@@ -178,7 +178,7 @@ impl Log {
 
     /// Returns the offset that the next appended record will get.
     pub fn log_end_offset(&self) -> Offset {
-        self.inner.marks().log_end.offset
+        self.inner.reported_marks().log_end.offset
     }
 
     /// Deletes the oldest segments that are below the log start offset or exceed `retention.bytes` or

@@ -3,9 +3,11 @@
 //! Each seed has several lives of a process. In each, two threads make random calls until a fault or a random end.
 //!
 //! Each time its simulated process ends, the driver flips a bit in a copy of the files, and checks that a repair loses only the damaged
-//! batch. It also damages or removes a file in such a copy, and requires all synced records or an error.
+//! batch. It also damages or removes a file in such a copy, and requires all synced records or an error. After a power loss, it
+//! opens another copy on a disk that fills up.
 
 mod calls;
+mod full_disk;
 mod losses;
 mod model;
 mod reopening;
@@ -117,6 +119,7 @@ fn run(seed: u64, kind: Kind) {
             } else {
                 Loss::Random(env::random())
             }));
+            full_disk::check(&disk, kind);
         }
     }
     model.lock().check_reopened(&Life::open(&disk, kind).log);

@@ -64,6 +64,7 @@ pub(crate) mod truncations;
 mod unreplicated;
 pub(crate) mod unsynced_rolls;
 mod versioned;
+mod waiting_records;
 
 use std::fmt;
 use std::io::ErrorKind;

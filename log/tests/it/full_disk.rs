@@ -10,7 +10,10 @@ use kseg_format::{LeaderEpoch, Offset, Origin, Uuid};
 use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Loss, PowerLoss, Verdict};
 use kseg_log::config::BrokerConfig;
 use kseg_log::internal::store::ErrorClass;
-use kseg_log::{BatchWriter, Log, LogDir, LogDirOptions, OpenOptions, Result, TopicPartition};
+use kseg_log::read::TimestampQuery;
+use kseg_log::{
+    BatchWriter, Error, Isolation, Log, LogDir, LogDirOptions, OpenOptions, Result, TopicPartition,
+};
 use kseg_segment::{Replacement, RollingLog, SegmentConfig};
 
 use crate::own_process::passed_in_own_process;
@@ -635,24 +638,37 @@ fn a_log_that_fills_its_disk_at_any_step_frees_it() {
     }
 }
 
-#[test]
-fn journalled_records_wait_until_a_deletion_has_made_room() {
+/// Returns a full disk after a power loss. Its log has `synced` records in two segments, and three more in the journal.
+fn disk_with_journalled_records(synced: usize, append_last: fn(&Log)) -> Simulated {
     let mut disk = Simulated::new("std", 0);
     let first = Opened::new(&disk, Opener::UnreplicatedDir);
-    (0..8).try_for_each(|_| append(&first.log, 0)).unwrap();
-    first.log.roll(None).unwrap();
-    append(&first.log, 0).unwrap();
-    first.log.flush(false).unwrap();
-    for _ in 0..3 {
+    for count in 1..=synced {
+        if count == synced {
+            first.log.roll(None).unwrap();
+        }
         append(&first.log, 0).unwrap();
-        first.commit().unwrap();
     }
+    first.log.flush(false).unwrap();
+
+    (0..2).try_for_each(|_| append(&first.log, 0)).unwrap();
+    append_last(&first.log);
+    first.commit().unwrap();
+
     disk.disk = Arc::new(disk.disk.after(Loss::Everything));
     first.end(End::Kill);
     disk.fill();
+    disk
+}
+
+fn append_plain(log: &Log) {
+    append(log, 0).unwrap();
+}
+
+#[test]
+fn journalled_records_wait_until_a_deletion_has_made_room() {
+    let disk = disk_with_journalled_records(9, append_plain);
 
     let second = Opened::new(&disk, Opener::UnreplicatedDir);
-    assert_records(&second.log, 0..9);
     second.log.delete_records_before_durable(Offset::new(8)).unwrap();
     second.log.delete_old_segments().unwrap();
     assert_eq!(bases(&second.log), [8]);
@@ -661,6 +677,76 @@ fn journalled_records_wait_until_a_deletion_has_made_room() {
     append(&second.log, 0).unwrap();
     assert_records(&second.log, 8..13);
     second.close().unwrap();
+}
+
+#[test]
+fn records_that_wait_for_space_are_part_of_their_log() {
+    for synced in [0, 9] {
+        let disk = disk_with_journalled_records(synced, append_plain);
+        let opened = Opened::new(&disk, Opener::UnreplicatedDir);
+        let (log, end) = (&opened.log, Offset::new(synced as i64 + 3));
+
+        let ends = [
+            log.log_end_offset(),
+            log.high_watermark(),
+            log.last_stable_offset(),
+            log.durable_offset(),
+            log.advance_high_watermark(end),
+            log.update_high_watermark(end),
+            log.state(false).unwrap().log_end,
+            log.offset_for_timestamp(TimestampQuery::Latest).unwrap().unwrap().offset,
+            log.read(end, 1, Isolation::LogEnd, true).unwrap().high_watermark,
+        ];
+        assert_eq!(ends, [end; 9]);
+        assert_eq!(log.records(Offset::ZERO, Isolation::Committed).unwrap().count(), synced + 3);
+
+        let last = Offset::new(end.get() - 1);
+        let refusals = [
+            log.read(last, 1, Isolation::LogEnd, true).map(drop),
+            log.offset_for_timestamp(TimestampQuery::Max).map(drop),
+            log.increment_log_start_offset(last).map(drop),
+            log.roll(None).map(drop),
+            log.truncate_to(last).map(drop),
+        ];
+        assert!(refusals.iter().all(|it| it.as_ref().is_err_and(Error::is_disk_full)), "{refusals:?}");
+
+        disk.release();
+        assert_records(log, 0..end.get());
+        assert_eq!(log.append_record(None, Some(b"next")).unwrap(), end);
+    }
+}
+
+#[test]
+fn a_deletion_of_waiting_records_gives_them_the_earlier_space() {
+    let deletions: [fn(&Log) -> Result<Offset>; 2] = [
+        |log| log.delete_records_before(None),
+        |log| log.delete_records_before_durable(log.log_end_offset()),
+    ];
+
+    for delete in deletions {
+        let disk = disk_with_journalled_records(40, append_plain);
+        let opened = Opened::new(&disk, Opener::UnreplicatedDir);
+        assert!(opened.log.flush(false).unwrap_err().is_disk_full());
+        *disk.is_contended.lock().unwrap() = false;
+
+        assert_eq!(delete(&opened.log).unwrap().get(), 43);
+        append(&opened.log, 0).unwrap();
+        assert_records(&opened.log, 43..44);
+    }
+}
+
+#[test]
+fn a_full_disk_does_not_commit_a_journalled_transaction() {
+    let disk = disk_with_journalled_records(9, |log| {
+        Draft::new(1).of(5, 0, 0).transactional().lead(log).unwrap();
+    });
+
+    let refusal = LogDir::open_unreplicated(disk.root(), LogDirOptions::new(disk.backend())).unwrap_err();
+    assert!(refusal.is_disk_full(), "{refusal}");
+
+    disk.release();
+    let opened = Opened::new(&disk, Opener::UnreplicatedDir);
+    assert_eq!((opened.log.last_stable_offset().get(), opened.log.log_end_offset().get()), (11, 12));
 }
 
 #[test]

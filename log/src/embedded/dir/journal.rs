@@ -148,7 +148,7 @@ fn new_commit<'l, 'w>(
     writers: Vec<&'w mut BatchWriter>,
     first_atomic: Option<usize>,
 ) -> Commit<'l, &'w mut BatchWriter> {
-    Commit::new(log, log.log_end_offset(), writers, first_atomic)
+    Commit::new(log, log.inner.log_end(), writers, first_atomic)
 }
 
 /// Commits the durable records of a log without replicas, and returns the result of its `commit`.

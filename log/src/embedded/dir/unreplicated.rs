@@ -70,7 +70,7 @@ impl DirInner {
 fn commit_recovered(log: &Log) -> Result<()> {
     match log.flush(false) {
         // The journal keeps the records that do not fit, until the next append or flush writes them.
-        Err(error) if error.is_disk_full() => log.inner.flush_for(log.log_end_offset())?,
+        Err(error) if error.is_disk_full() => log.inner.flush_for(log.inner.log_end())?,
         flushed => flushed?,
     }
     log.advance_high_watermark(log.log_end_offset());

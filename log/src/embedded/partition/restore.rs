@@ -3,7 +3,7 @@
 //! | A batch is | Action |
 //! |---|---|
 //! | Below the log start or the resume point, compacted, or in the log | Skipped |
-//! | Next after the log end | Appended. A store's batches wait in the log's tail if the disk is full. |
+//! | Next after the log end | Appended. Without replicas, batches wait in the log's tail if the disk is full. |
 //! | Different from the log's records | Saved to a `.cut` file, with all later batches |
 //! | After a gap, or in one | See [`OnGap`] |
 //!
@@ -13,6 +13,7 @@
 
 mod side_file;
 
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ use kseg_format::internal::RecordCursor;
 use kseg_format::{
     Batch, BatchHeader, BatchOptions, Batches, LeaderEpoch, Offset, Record, RecordBatchBuilder,
 };
-use kseg_io_backends::{OpenHow, RawFile};
+use kseg_io_backends::{IoError, OpenHow, RawFile};
 
 pub(crate) use self::side_file::SideFile;
 use crate::embedded::partition::membership::DirJournal;
@@ -112,7 +113,7 @@ impl Restore {
             let len = if self.has_diverged {
                 self.save(log, &first, batches.clone())?
             } else if first.last_offset() < log.log_start_offset().max(log.owner.resumed_at)
-                || (log.log_end_offset()..end).contains(&base)
+                || (log.inner.log_end()..end).contains(&base)
                 || log.owner.report.kept_damage.values().any(|damaged| damaged.contains(&base))
             {
                 first.size()
@@ -291,6 +292,9 @@ impl Restore {
         let lacks_space = appended.as_ref().is_err_and(is_full);
         let goes_to_tail = waits || (lacks_space && journal.is_some());
         match &self.journal {
+            Some(_) if goes_to_tail && has_transaction(&batches) => {
+                return Err(IoError::new("write", log.dir(), ErrorKind::StorageFull.into()).into());
+            }
             Some(journal) if goes_to_tail => {
                 log.inner.check_writable()?;
                 let start = log.inner.appended_end();
@@ -312,14 +316,14 @@ impl Restore {
 
     /// Makes the result durable, and drops the report of a torn tail that was restored completely.
     pub(crate) fn finish(self, log: &mut Log) -> Result<()> {
-        log.inner.flush_for(log.log_end_offset())?;
+        log.inner.flush_for(log.inner.log_end())?;
         if let Some(journal) = self.journal {
             journal.finish_replay(&log.inner);
         }
 
         let backend = log.inner.backend.clone();
         self.conflict.map_or(Ok(()), |saved| saved.finish(&*backend, log.dir()))?;
-        if log.owner.report.missing_up_to.is_some_and(|point| point <= log.log_end_offset()) {
+        if log.owner.report.missing_up_to.is_some_and(|point| point <= log.inner.log_end()) {
             log.report_mut().missing_up_to = None;
         }
         if let [cut] = &log.owner.report.cuts[..]
@@ -375,6 +379,11 @@ impl Log {
 fn is_short_of_space(log: &Log, size: usize) -> bool {
     let free = log.inner.backend.names().available_space(log.dir());
     log.inner.dir_rules().spares_reserve && free.is_some_and(|free| free < space_for_repair(size as u64))
+}
+
+/// Returns whether a batch belongs to a producer's transaction. Readers take all records of a tail for committed ones.
+fn has_transaction(batches: &[u8]) -> bool {
+    Batches::new(batches).flatten().any(|batch| batch.header().is_transactional())
 }
 
 fn is_full(error: &Error) -> bool {

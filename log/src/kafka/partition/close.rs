@@ -74,7 +74,7 @@ impl Log {
                 return Err(fenced);
             }
             let mut first = self.inner.take_closing_snapshot(writer, unsynced.as_deref_mut());
-            let offsets = self.log_start_offset()..self.log_end_offset();
+            let offsets = self.log_start_offset()..self.inner.log_end();
             first = first.and(self.inner.need_snapshot_at(writer, self.inner.replay_start(&offsets)));
             first = first.and(self.inner.settle_swap());
             first = first.and(self.inner.write_new_epochs());

@@ -89,7 +89,7 @@ impl Inner {
     }
 
     /// Stores a deletion that has passed [`check_deletion`](Self::check_deletion), unless a truncation has overtaken it.
-    fn delete_checked(self: &Arc<Self>, offset: Offset) -> Result<()> {
+    pub(super) fn delete_checked(self: &Arc<Self>, offset: Offset) -> Result<()> {
         match self.store_deletion(offset) {
             Err(full) if full.is_disk_full() => self.store_deletion_without_space(offset, full),
             Err(overtaken @ Error::OffsetOutOfRange { .. }) => {

@@ -35,6 +35,7 @@ impl Log {
     ///
     /// Source: Kafka `LeaderEpochFileCache.assign`.
     pub fn assign_epoch(&self, epoch: LeaderEpoch, offset: Offset) -> Result<()> {
+        self.inner.write_waiting_records()?;
         self.inner.locked(|writer, _| {
             self.inner.check_writable()?;
             self.inner.assign_epoch(writer, epoch, offset)?;

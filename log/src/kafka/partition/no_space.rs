@@ -24,7 +24,7 @@
 //! - **A `.cut` file.** The data moves in pieces. If none fits, a torn write is truncated without a copy, and reported. Other damage
 //!   fails the open.
 //! - **Journalled records that a power loss took from their segment.** `LogDir::open` keeps the journal, and the first append or flush
-//!   with space writes them.
+//!   with space writes them. They [count as part of the log](super::waiting_records) meanwhile.
 //!
 //! If all records are deleted and the active segment is larger than the free space, `delete_old_segments` and
 //! `RollingLog::delete_before` roll and delete that segment too.
@@ -36,6 +36,8 @@
 //! - A roll needs a block for an aborted transaction that is not in its index yet. A compacted or tiered log needs one for an unwritten
 //!   leader epoch.
 //! - The first durable deletion in a partition of a `LogDir` needs a block if it frees no segment.
+//! - The deletion of records that wait in the journal needs their space, after it has freed the earlier segments.
+//! - The replay of a transactional producer's batches needs their space.
 //! - Compaction, and a change of a topic in an open `LogDir`, need free blocks and inodes.
 //! - A copy-on-write file system needs space even to overwrite.
 
@@ -67,6 +69,11 @@ impl Inner {
     pub(super) fn store_deletion_without_space(self: &Arc<Self>, offset: Offset, full: Error) -> Result<()> {
         if self.has_reserve {
             return Err(full);
+        }
+        if self.has_waiting_records_before(offset) {
+            self.delete_all_segments()?;
+            hooks::write_tail_before(self, offset)?;
+            return self.delete_checked(offset);
         }
         // Recovery empties a log that ends below its start.
         if offset > self.marks().durable {
@@ -105,6 +112,17 @@ impl Inner {
 
         hooks::after_deleting_records(self);
         self.locate_start()
+    }
+
+    /// Deletes the records of the segments, so that the waiting records can take their space.
+    fn delete_all_segments(self: &Arc<Self>) -> Result<()> {
+        self.delete_checked(self.log_end())?;
+
+        self.locked_with_sealed(|writer, deferred| {
+            self.check_changeable(writer)?;
+            self.settle_swap()?;
+            self.delete_below_start(writer, deferred, &mut RetentionReport::default())
+        })
     }
 
     /// Returns whether the active segment has only deleted records, and is larger than the free disk space.

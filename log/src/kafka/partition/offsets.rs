@@ -18,13 +18,13 @@ use crate::kafka::partition::{Inner, Log, Writer};
 impl Log {
     /// Returns the high watermark. Records below it are committed.
     pub fn high_watermark(&self) -> Offset {
-        self.inner.marks().high_watermark.offset
+        self.inner.reported_marks().high_watermark.offset
     }
 
     /// Returns the offset at which read-committed consumers stop: the lower of the high watermark and the
     /// [first unstable offset](Log::first_unstable_offset).
     pub fn last_stable_offset(&self) -> Offset {
-        self.inner.marks().last_stable().offset
+        self.inner.reported_marks().last_stable().offset
     }
 
     /// Returns the first offset of the earliest transaction that is still open, or whose commit or abort
@@ -56,7 +56,8 @@ impl Log {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn advance_high_watermark(&self, offset: Offset) -> Offset {
-        self.inner.advance_high_watermark(offset)
+        let set = self.inner.advance_high_watermark(offset);
+        if self.inner.has_waiting_records() { self.high_watermark() } else { set }
     }
 
     /// Sets the high watermark, clamped to the log, and returns its new value.
@@ -66,6 +67,10 @@ impl Log {
     ///
     /// Source: Kafka `UnifiedLog.updateHighWatermark`. Unlike in Kafka, a later read never adjusts the value.
     pub fn update_high_watermark(&self, offset: Offset) -> Offset {
+        if self.inner.has_waiting_records() {
+            // Readers expect the waiting records directly after the high watermark.
+            return self.high_watermark();
+        }
         self.inner.move_high_watermark(|_| offset)
     }
 
@@ -86,6 +91,9 @@ impl Log {
     ///
     /// Source: Kafka `UnifiedLog.maybeIncrementLogStartOffset`.
     pub fn increment_log_start_offset(&self, offset: Offset) -> Result<bool> {
+        if self.inner.has_waiting_records_before(offset) {
+            self.inner.write_waiting_records()?;
+        }
         self.inner.locked(|writer, deferred| {
             let moved = self.inner.increment_log_start(writer, deferred, offset)?;
             self.inner.checkpoint_log_start().map(|()| moved)

@@ -103,7 +103,8 @@ impl Log {
     /// # Errors
     /// [`Error::OffsetOutOfRange`] if `start` is below the log start offset or above the log end offset.
     /// [`Error::Segment`] if a batch header cannot be read. For a committed read, also if a transaction index cannot be read
-    /// or rebuilt, and [`Error::Lost`] if a marker is missing.
+    /// or rebuilt, and [`Error::Lost`] if a marker is missing. [`Error::Io`] if a full disk keeps the record at `start` in the
+    /// journal, where only [`records`](Self::records) can read it.
     ///
     /// Source: Kafka `UnifiedLog.read`.
     ///
@@ -128,6 +129,9 @@ impl Log {
     ) -> Result<Fetch> {
         let log = &self.inner;
         log.check_health()?;
+        if log.has_waiting_records() && (log.log_end()..log.appended_end()).contains(&start) {
+            log.write_waiting_records()?;
+        }
 
         let request = Request { max_bytes, min_one, uses_recent_appends: true };
         if isolation != Isolation::Committed {
@@ -180,6 +184,7 @@ impl Inner {
     fn fetch(&self, start: Offset, isolation: Isolation, request: Request) -> Result<Fetch> {
         self.in_one_view(isolation, |segments, marks| {
             let fetch = self.read_in(segments, marks, start, isolation, request)?;
+            let marks = self.with_waiting_records(marks);
             Ok(Fetch {
                 log_start_offset: marks.log_start,
                 last_stable_offset: marks.last_stable().offset,
@@ -226,8 +231,9 @@ impl Inner {
         isolation: Isolation,
         request: Request,
     ) -> Result<Fetch> {
+        let log_end = self.with_waiting_records(marks).log_end.offset;
         if start < marks.log_start {
-            return Err(self.out_of_range(start, marks.log_start, marks.log_end.offset));
+            return Err(self.out_of_range(start, marks.log_start, log_end));
         }
         let end = match isolation {
             Isolation::LogEnd => marks.log_end,
@@ -235,8 +241,8 @@ impl Inner {
             Isolation::Committed => self.locate_mark(segments, marks.last_stable())?,
         };
         let floor = segments.floor_index(start);
-        let (Some(floor), true) = (floor, start <= marks.log_end.offset) else {
-            return Err(self.out_of_range(start, marks.log_start, marks.log_end.offset));
+        let (Some(floor), true) = (floor, start <= log_end) else {
+            return Err(self.out_of_range(start, marks.log_start, log_end));
         };
         if start == end.offset {
             return Ok(Fetch::nothing(end, isolation));

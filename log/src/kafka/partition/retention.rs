@@ -94,6 +94,12 @@ impl Log {
     pub fn delete_records_before(&self, offset: Option<Offset>) -> Result<Offset> {
         let log = &self.inner;
         log.check_deletable()?;
+
+        let end = offset.unwrap_or_else(|| self.high_watermark());
+        if log.has_waiting_records_before(end) {
+            return self.delete_records_before_durable(end);
+        }
+
         log.locked(|writer, deferred| {
             let marks = log.marks();
             let high_watermark = marks.high_watermark.offset;

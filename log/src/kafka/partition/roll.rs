@@ -40,6 +40,7 @@ impl Log {
     ///
     /// Source: Kafka `UnifiedLog.roll`, `LocalLog.roll`.
     pub fn roll(&self, expected: Option<Offset>) -> Result<Offset> {
+        self.inner.write_waiting_records()?;
         self.inner.locked(|writer, deferred| {
             self.inner.check_changeable(writer)?;
             writer.rolled_for_append = None;

@@ -102,7 +102,7 @@ impl Log {
     pub fn state(&self, with_indexes: bool) -> Result<LogState> {
         let log = &self.inner;
         let writer = log.writer.lock();
-        let marks = log.marks();
+        let marks = log.reported_marks();
         let mut segments = Vec::new();
         for segment in log.segments().as_slice() {
             let entries = || Ok((segment.offset_entries()?, segment.time_entries()?));

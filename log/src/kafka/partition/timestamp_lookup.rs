@@ -72,7 +72,11 @@ impl Log {
     pub fn offset_for_timestamp(&self, query: TimestampQuery) -> Result<Option<TimestampedOffset>> {
         let log = &self.inner;
         log.check_health()?;
-        let marks = log.marks();
+        if matches!(query, TimestampQuery::At(_) | TimestampQuery::Max) {
+            log.write_waiting_records()?;
+        }
+
+        let marks = log.reported_marks();
         let named =
             |offset, leader_epoch| Ok(Some(TimestampedOffset { timestamp: None, offset, leader_epoch }));
         match query {
