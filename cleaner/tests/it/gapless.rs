@@ -10,8 +10,10 @@ use kseg_format::{
     RecordBatchBuilder, Sequence, Timestamp,
 };
 use kseg_io_backends::{Backend, Loss, PowerLoss};
-use kseg_log::{Error, Isolation, Log, LogConfig, OpenOptions, Result};
-use kseg_repair::Verifier;
+use kseg_log::{
+    Error, Isolation, Log, LogConfig, LogDir, LogDirOptions, OpenOptions, Result, TopicPartition,
+};
+use kseg_repair::{Repair, Verifier};
 
 const DIR: &str = "/data/t-0";
 const SEGMENT: &str = "/data/t-0/00000000000000000000.log";
@@ -206,4 +208,58 @@ fn existing_segments_without_records_join_the_next_one() {
 
     assert_eq!(bases_after_compaction(&log), [0]);
     assert_eq!(offsets(&log, 0), [4]);
+}
+
+fn open_in_dir(disk: &Arc<PowerLoss>) -> Result<(LogDir, Arc<Log>)> {
+    let dir = LogDir::open_unreplicated("/data", LogDirOptions::new(disk.clone()))?;
+    if dir.topics()?.is_empty() {
+        dir.create_topic("t", 1, [("cleanup.policy", "compact,delete"), ("segment.index.bytes", "1024")])?;
+    }
+    let log = dir.get_or_create(&TopicPartition::new("t", 0), None)?;
+    Ok((dir, log))
+}
+
+/// Returns the offset of each record with the one that it was written at.
+fn numbering(disk: &Arc<PowerLoss>) -> Result<Vec<(i64, i64)>> {
+    let (_dir, log) = open_in_dir(disk)?;
+    let records = log.records(log.log_start_offset(), Isolation::LogEnd)?.collect::<Result<Vec<_>>>()?;
+
+    let written_at = |value: &[u8]| i64::from_be_bytes(value.try_into().unwrap());
+    Ok(records.iter().map(|one| (one.offset.get(), written_at(one.value.as_ref().unwrap()))).collect())
+}
+
+#[test]
+fn a_failed_truncation_lets_no_raised_base_offset_pass_as_a_gap() {
+    const LAST: i64 = 5;
+    let mut refusals = 0;
+
+    for calls in 0.. {
+        let disk = Arc::new(PowerLoss::new());
+        let (_dir, log) = open_in_dir(&disk).unwrap();
+        (0..LAST).for_each(|_| put(&log, "key"));
+        log.sync().unwrap();
+        log.delete_records_before_durable(Offset::new(3)).unwrap();
+        put(&log, "key");
+        let last_batch_end = log.size() as usize;
+
+        disk.cut_at(disk.calls() + calls);
+        assert!(log.truncate_to(Offset::new(1)).is_err(), "a complete truncation leaves no last batch");
+        let disk = Arc::new(disk.after(Loss::Nothing));
+        let mut bytes = disk.names().read(Path::new(SEGMENT), u64::MAX).unwrap().unwrap_or_default();
+        if bytes.len() < last_batch_end {
+            break;
+        }
+
+        let last_batch_start = last_batch_end / (LAST as usize + 1) * LAST as usize;
+        bytes[last_batch_start + 7] ^= 8;
+        disk.names().write(Path::new(SEGMENT), &bytes, true).unwrap();
+
+        let found = numbering(&disk).unwrap_or_else(|_| {
+            refusals += 1;
+            Repair::new(disk.clone()).plan(Path::new("/data")).unwrap().apply().unwrap();
+            numbering(&disk).expect("a repair is the remedy")
+        });
+        assert!(found.iter().all(|(offset, written_at)| offset == written_at), "{calls} calls: {found:?}");
+    }
+    assert!(refusals > 5, "only {refusals} truncations have left the last batch");
 }

@@ -210,6 +210,15 @@ pub(crate) fn claims_segments(dir: &DirShared, partition: &TopicPartition) -> bo
     dir.store.manifest.read(|manifest| manifest.partitions.get(partition).is_some_and(is_listed))
 }
 
+/// Returns whether the manifest shows that the log was written without gaps.
+pub(crate) fn is_claimed_gapless(log: &Inner) -> bool {
+    let Some(dir) = &log.shared else { return false };
+    dir.store.manifest.read(|manifest| {
+        let claim = manifest.partitions.get(&log.partition);
+        claim.is_some_and(|claim| manifest.is_gapless(&log.partition, claim))
+    })
+}
+
 /// Returns the segments that the log must have, if they are known.
 pub(crate) fn claimed_segments(log: &Inner) -> Option<Vec<SegmentClaim>> {
     let manifest = &log.shared.as_ref()?.store.manifest;

@@ -20,8 +20,6 @@
 //! - After a power loss or a failed sync of the manifest, it may know only the records, deletions and commits up to the last checkpoint.
 //!   The later ones can be lost to damage that looks like a torn write.
 //! - After a kill, the manifest can lack about the last 10 ms of commits, if one of the last two seconds had more than 1,000 commits.
-//! - A truncation below the log start withdraws the log's whole claim. If it is interrupted, a damaged base offset in the last batch of
-//!   a compacted log can pass as a gap.
 //! - `Log::open` on one partition fails if any partition has a loss, and otherwise removes the seal. The other partitions then rely on
 //!   Kafka's files until the directory is opened again.
 //! - The manifest has the journalled offsets of only 128 partitions at a time. The others can reuse the offsets of a lost journal after
@@ -224,6 +222,15 @@ impl Manifest {
     pub(crate) fn partitions_of(&self, topic: &str) -> Vec<TopicPartition> {
         let all = TopicPartition::new(topic, 0)..=TopicPartition::new(topic, i32::MAX);
         self.partitions.range(all).map(|(partition, _)| partition.clone()).collect()
+    }
+
+    /// Returns whether the `claim` about a partition comes from its log, whose appends and compaction leave no gaps.
+    ///
+    /// A truncation that may restart the log leaves a claim without offsets or segments. Otherwise, only a partition that has failed
+    /// to open has one.
+    pub(crate) fn is_gapless(&self, partition: &TopicPartition, claim: &PartitionClaim) -> bool {
+        let is_withdrawn = *claim == PartitionClaim::default() && !self.unresolved.contains_key(partition);
+        claim.segments.is_some() || is_withdrawn
     }
 
     /// Returns the topic id that the folder of a claimed partition must have.

@@ -35,7 +35,7 @@ pub fn gapless_end(backend: &dyn Backend, dir: &Path) -> Option<Offset> {
         let (root, partition) = locate(dir)?;
         let snapshot = DirSnapshot::load(backend, &root).ok()?;
         let claim = snapshot.recorded_claim(&partition)?;
-        claim.segments.as_ref().map(|_| claim.offsets.end)
+        snapshot.stored.manifest.is_gapless(&partition, claim).then_some(claim.offsets.end)
     };
     of_log().or_else(of_rolling_log).or_else(of_data_dir)
 }

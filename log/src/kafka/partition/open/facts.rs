@@ -117,7 +117,7 @@ impl Loading<'_> {
         let has_own_claim =
             log.keeps_evidence && self.checkpoint.is_some_and(|stored| stored.complete_from.is_some());
         // Such a log rejects appends after a gap, and its compaction leaves none.
-        let is_claimed = has_own_claim || (log.mode.is_only_copy() && hooks::claimed_segments(log).is_some());
+        let is_claimed = has_own_claim || (log.mode.is_only_copy() && hooks::is_claimed_gapless(log));
         let facts = GapFacts {
             last_batch,
             log_start: self.log_start,
