@@ -156,9 +156,9 @@ impl Files {
             Ok(Some(entries))
         })?;
 
-        // A writer creates each of these two files before it removes the other.
+        // A writer creates each of these two files before it removes the other. It can do so between a stamp and its read.
         let is_listed = self.has(OUTDATED_MANIFEST) || self.has(MANIFEST);
-        if is_listed && !self.manifest.stamp.exists() {
+        if is_listed && matches!(self.manifest.get(), Ok(None)) {
             has_changed |=
                 self.outdated_manifest.read(backend, root.join(OUTDATED_MANIFEST), file_limits::MANIFEST)?;
             has_changed |= self.manifest.read(backend, root.join(MANIFEST), file_limits::MANIFEST)?;

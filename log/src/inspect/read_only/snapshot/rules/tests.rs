@@ -1,7 +1,7 @@
 use std::path::Path;
 
 use kseg_format::metadata_files::CleanShutdown;
-use kseg_io_backends::{Backend, MemoryBackend};
+use kseg_io_backends::{Backend, Call, Faulty, MemoryBackend};
 
 use super::*;
 use crate::files::manifest::CopyManifest;
@@ -15,6 +15,11 @@ type Edit<'a> = (&'a str, Option<&'a [u8]>);
 
 /// Returns the snapshot of a closed store with the partition `t-0`, after `edits`.
 fn snapshot(edits: &[Edit<'_>]) -> DirSnapshot {
+    let backend = store(edits);
+    DirSnapshot::read(&backend, Path::new("/")).unwrap().infer_if_store(&backend).unwrap()
+}
+
+fn store(edits: &[Edit<'_>]) -> MemoryBackend {
     let topics = format!(r#"{{"version":1,"topics":{{"t":{{"id":"{ID}","partitions":1,"config":{{}}}}}}}}"#);
     let mut manifest = CopyManifest::new(&Manifest::default());
     manifest.add(&TopicPartition::new("t", 0), Offset::ZERO..Offset::new(5), &[(Offset::ZERO, 100)]);
@@ -31,7 +36,23 @@ fn snapshot(edits: &[Edit<'_>]) -> DirSnapshot {
             None => backend.names().write(name.as_ref(), bytes, false).unwrap(),
         }
     }
-    DirSnapshot::read(&backend, Path::new("/")).unwrap().infer_if_store(&backend).unwrap()
+    backend
+}
+
+#[test]
+fn a_manifest_that_is_outdated_during_its_read_is_not_damaged() {
+    let disk = Arc::new(store(&[]));
+    let [current, outdated] = [MANIFEST, OUTDATED_MANIFEST].map(|name| Path::new("/").join(name));
+    let reader = Faulty::with_rule(disk.clone(), move |call, path, _| {
+        if call == Call::ReadFile && path == current {
+            disk.names().rename(&current, &outdated).unwrap();
+        }
+        None
+    });
+
+    let snapshot = DirSnapshot::read(&reader, Path::new("/")).unwrap();
+
+    assert_eq!((snapshot.manifest_damage(), snapshot.stored.is_cleared), (None, true));
 }
 
 #[test]
