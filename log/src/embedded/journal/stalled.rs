@@ -127,7 +127,8 @@ impl SharedJournal {
         let mut is_intact = true;
         let mut has_release = false;
         kseg_journal::replay(&*self.backend, &self.dir, |event| {
-            is_intact &= !matches!(event, Event::Damage { .. });
+            // A write that lacked space can leave a part of a last frame. If that frame was committed, a backlog ends early.
+            is_intact &= !matches!(event, Event::Damage { is_last_frame: false, .. });
             let Event::Entry(entry) = event else { return Ok::<_, Error>(()) };
             for chunk in Chunk::all(entry) {
                 has_release |= chunk.kind == ChunkKind::Release;
