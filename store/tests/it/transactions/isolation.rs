@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use kseg_io_backends::internal::env;
-use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
-use kseg_store::{Ack, ErrorKind, Partition, Record, Result, Store, TopicConfig};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Op, OpenHow, PowerLoss};
+use kseg_store::{Ack, Durability, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use super::{memory, open, to_all, values};
 use crate::own_process::with_descriptors;
@@ -152,6 +152,25 @@ fn a_partition_that_stalls_fails_no_queued_transaction() {
 
         assert_eq!(commit_next_to_a_lost_segment(|_, _| {}, stall).unwrap(), 2);
         assert_eq!(commit_next_to_a_lost_segment(stall, |_, _| {}).unwrap_err().kind(), ErrorKind::Corrupt);
+    });
+}
+
+#[test]
+fn a_shortened_segment_fails_no_transaction_of_another_topic() {
+    with_fixed_schedule(|| {
+        let disk = memory();
+        let (store, healthy) = open(disk.clone(), 1);
+        let damaged = [first(&store, "damaged", TopicConfig::new().durability(Durability::Buffered))];
+        damaged[0].append(Record::new(vec![7; 1000])).unwrap().wait().unwrap();
+        let segment = disk.open("/data/damaged-0/00000000000000000000.log".as_ref(), OpenHow::Write).unwrap();
+        segment.submit(Op::SetLen { len: 500 }).wait().result.unwrap();
+
+        let endangered = to_all(&store, &damaged, "second").unwrap();
+        let other = to_all(&store, &healthy, "other").unwrap();
+
+        assert_eq!(other.wait().unwrap(), 0);
+        assert_eq!(endangered.wait().unwrap(), 1);
+        assert_eq!(damaged[0].get(0).unwrap_err().kind(), ErrorKind::Corrupt);
     });
 }
 

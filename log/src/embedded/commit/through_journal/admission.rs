@@ -1,5 +1,6 @@
 //! Deciding whether a commit can use the journal, and journalling the earlier records of its log.
 
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -121,6 +122,12 @@ impl<B: Buffered> JournalWrite<'_, '_, B> {
         let checked = |error| match error {
             // The segment is damaged, or has been rolled and replaced meanwhile. A flush needs no read.
             Error::Segment { source: SegmentError::Corrupt { .. } | SegmentError::Closed { .. }, .. } => {
+                Ok(false)
+            }
+            // Another program has shortened it. An error would fail all transactions of the entry.
+            Error::Io(cause) | Error::Segment { source: SegmentError::Io(cause), .. }
+                if cause.kind() == ErrorKind::UnexpectedEof =>
+            {
                 Ok(false)
             }
             error => log.track_health(log.fence_on(Err(error))),
