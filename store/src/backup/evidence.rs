@@ -1,10 +1,12 @@
 //! The rule that an update removes records from a backup only if the store has deleted them.
 
+use std::error::Error;
 use std::ops::Range;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_log::internal::inspect::{DirSnapshot, gap_at_start};
-use kseg_log::read::ReadWarning;
+use kseg_log::Log;
+use kseg_log::internal::inspect::{DECOMPRESSED_MAX, DirSnapshot, gap_at_start};
+use kseg_log::read::{ReadEvent, ReadWarning};
 
 use super::cut::{Cut, Source};
 use super::manifest::PartitionCopy;
@@ -38,9 +40,11 @@ impl Target {
             let mut lost = accepted_losses(snapshot, partition);
             lost.retain(|offsets| !copy.lost.contains(offsets));
             lost.extend(unexplained_start(source, cut, partition, copy));
-            if let Some(offsets) =
-                lost.iter().find(|lost| lost.start.max(copy.start) < lost.end.min(copy.end))
-            {
+            let is_copied = |lost: &&Range<i64>| {
+                let offsets = Offset::new(lost.start.max(copy.start))..Offset::new(lost.end.min(copy.end));
+                !offsets.is_empty() && !matches!(self.lacks_records(partition, offsets), Ok(true))
+            };
+            if let Some(offsets) = lost.iter().find(is_copied) {
                 let (first, last) = (offsets.start, offsets.end - 1);
                 let reason = format!(
                     "it may be the last copy of offsets {first} to {last}, which {partition} has lost"
@@ -49,6 +53,29 @@ impl Target {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the previous backup is known to have no record at `offsets`.
+    ///
+    /// Its list of losses is incomplete if the store's manifest was missing when it was made.
+    fn lacks_records(
+        &self,
+        partition: &TopicPartition,
+        offsets: Range<Offset>,
+    ) -> Result<bool, Box<dyn Error>> {
+        let mut reader = Log::open_read_only(&self.path.join(partition.to_string()), self.backend.clone())?;
+        reader.seek(offsets.start)?;
+
+        let mut scratch = Vec::new();
+        while reader.position() < offsets.end {
+            let Some(ReadEvent::Batch { batch, .. }) = reader.next_event()? else { return Ok(false) };
+            for record in batch.records(&mut scratch, DECOMPRESSED_MAX)? {
+                if offsets.contains(&record?.offset()) {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
     }
 }
 

@@ -58,6 +58,24 @@ fn a_backup_keeps_the_list_of_accepted_losses() {
 }
 
 #[test]
+fn a_backup_that_was_made_without_the_manifest_can_be_updated() {
+    with_fixed_schedule(|| {
+        let disk = closed_store(TopicConfig::new(), |_| {});
+        flip(&disk, 5, VALUE);
+        let store = open_repairing(&disk);
+        assert_eq!(offsets(&first(&store, "jobs")), all_but(5..6));
+        store.run_maintenance().unwrap();
+
+        disk.names().remove(format!("{ROOT}/kseg-manifest").as_ref()).unwrap();
+        assert_eq!(store.backup("/backup").unwrap().warnings.len(), 1);
+        store.close().unwrap();
+        open(&disk).backup("/backup").unwrap();
+
+        assert_eq!(lost_offsets(&builder(disk.clone()).open("/backup").unwrap()), [5]);
+    });
+}
+
+#[test]
 fn a_batch_with_a_valid_checksum_is_restored() {
     for position in [0, 7, 8, MAGIC] {
         let disk = closed_store(TopicConfig::new(), |_| {});
