@@ -26,6 +26,8 @@ use crate::tools::verify;
 const THREADS: usize = 4;
 /// The number of restarts after which a store without an operator must work.
 pub(crate) const RESTARTS: u32 = 3;
+/// The topic that makes a store wide. No call uses it.
+const IDLE: &str = "idle";
 
 pub(crate) struct Driver {
     pub(crate) run: Arc<Run>,
@@ -59,7 +61,7 @@ impl Driver {
     fn run_plan(&mut self) {
         if self.run.config.is_wide {
             self.live(|_, program| {
-                program.store.topic_with("idle", TopicConfig::new().partitions(64)).unwrap();
+                program.store.topic_with(IDLE, idle_config()).unwrap();
                 Stop::Close
             });
         }
@@ -163,14 +165,21 @@ impl Driver {
         let run = &self.run;
         let lost = &store.recovery().lost_settings;
 
-        for plan in run.config.topics.iter().filter(|plan| lost.iter().any(|name| name == plan.name)) {
+        for name in lost {
             if !run.has_damage(|damage| damage.path.file_stem().is_some_and(|stem| stem == "kseg-topics")) {
-                run.fail(Rule::Topics, format_args!("topic {} has lost its undamaged settings", plan.name));
+                run.fail(Rule::Topics, format_args!("topic {name} has lost its undamaged settings"));
             }
 
-            let now = run.oracle.get().tick();
-            let settings = run.oracle.get().settings(plan.name, now).pop();
-            store.topic_with(plan.name, plan.config(settings.expect("the topic was configured")))?;
+            let config = if name == IDLE {
+                idle_config()
+            } else {
+                let plan =
+                    run.config.topics.iter().find(|plan| plan.name == name).expect("the topic is planned");
+                let now = run.oracle.get().tick();
+                let settings = run.oracle.get().settings(plan.name, now).pop();
+                plan.config(settings.expect("the topic was configured"))
+            };
+            store.topic_with(name, config)?;
         }
         Ok(())
     }
@@ -383,6 +392,10 @@ impl Driver {
             run.repeat_copy(&mut self.rng);
         }
     }
+}
+
+fn idle_config() -> TopicConfig {
+    TopicConfig::new().partitions(64)
 }
 
 /// Waits for the oldest threads until at most `remaining` are left. The driver collects their panics.
