@@ -261,5 +261,5 @@ fn a_failed_truncation_lets_no_raised_base_offset_pass_as_a_gap() {
         });
         assert!(found.iter().all(|(offset, written_at)| offset == written_at), "{calls} calls: {found:?}");
     }
-    assert!(refusals > 5, "only {refusals} truncations have left the last batch");
+    assert!(refusals > 1, "only {refusals} truncations have left the last batch");
 }

@@ -660,6 +660,10 @@ fn disk_with_journalled_records(synced: usize, append_last: fn(&Log)) -> Simulat
     disk
 }
 
+fn is_disk_full(error: &Error) -> bool {
+    ErrorClass::of(error) == ErrorClass::DiskFull
+}
+
 fn append_plain(log: &Log) {
     append(log, 0).unwrap();
 }
@@ -708,7 +712,7 @@ fn records_that_wait_for_space_are_part_of_their_log() {
             log.roll(None).map(drop),
             log.truncate_to(last).map(drop),
         ];
-        assert!(refusals.iter().all(|it| it.as_ref().is_err_and(Error::is_disk_full)), "{refusals:?}");
+        assert!(refusals.iter().all(|it| it.as_ref().is_err_and(is_disk_full)), "{refusals:?}");
 
         disk.release();
         assert_records(log, 0..end.get());
@@ -726,7 +730,7 @@ fn a_deletion_of_waiting_records_gives_them_the_earlier_space() {
     for delete in deletions {
         let disk = disk_with_journalled_records(40, append_plain);
         let opened = Opened::new(&disk, Opener::UnreplicatedDir);
-        assert!(opened.log.flush(false).unwrap_err().is_disk_full());
+        assert!(is_disk_full(&opened.log.flush(false).unwrap_err()));
         *disk.is_contended.lock().unwrap() = false;
 
         assert_eq!(delete(&opened.log).unwrap().get(), 43);
@@ -738,11 +742,12 @@ fn a_deletion_of_waiting_records_gives_them_the_earlier_space() {
 #[test]
 fn a_full_disk_does_not_commit_a_journalled_transaction() {
     let disk = disk_with_journalled_records(9, |log| {
+        log.verify_transactions(false);
         Draft::new(1).of(5, 0, 0).transactional().lead(log).unwrap();
     });
 
     let refusal = LogDir::open_unreplicated(disk.root(), LogDirOptions::new(disk.backend())).unwrap_err();
-    assert!(refusal.is_disk_full(), "{refusal}");
+    assert!(is_disk_full(&refusal), "{refusal}");
 
     disk.release();
     let opened = Opened::new(&disk, Opener::UnreplicatedDir);

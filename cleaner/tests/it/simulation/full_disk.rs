@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kseg_format::{Batches, Offset};
 use kseg_io_backends::{Loss, PowerLoss};
+use kseg_log::internal::store::ErrorClass;
 use kseg_log::{Isolation, Log};
 
 use super::model::read;
@@ -23,13 +24,15 @@ pub(super) fn check(disk: &PowerLoss, kind: Kind) {
     full.fill_at(full.calls() + calls);
 
     let life = match Life::try_open(&full, kind) {
-        Err(error) if error.is_disk_full() => return println!("the copy does not open: {error}"),
+        Err(error) if ErrorClass::of(&error) == ErrorClass::DiskFull => {
+            return println!("the copy does not open: {error}");
+        }
         opened => opened.expect("only a lack of space fails the open"),
     };
     assert_eq!(ends(&life.log), ends(&intact.log), "a full disk has changed the end of the log");
     assert_eq!(read(&life.log).unwrap(), expected, "a full disk has changed the records");
     match end_of_batches(&life.log) {
-        Err(error) if error.is_disk_full() => {}
+        Err(error) if ErrorClass::of(&error) == ErrorClass::DiskFull => {}
         end => assert_eq!(end.unwrap(), end_of_batches(&intact.log).unwrap(), "a fetch has missed batches"),
     }
 

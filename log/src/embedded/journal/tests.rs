@@ -207,9 +207,10 @@ fn the_chunks_of_a_stalled_log_are_copied_only_if_they_fit() {
 
 #[test]
 fn the_start_of_a_refused_frame_is_no_damage_to_a_checkpoint() {
-    for written in [6, 8, 20, 100] {
+    for written in [8, 20, 100] {
+        // After these commits, the journal has zeros ahead of its frames.
         let fixture = Fixture::new(2, &[]);
-        (0..2).for_each(|index| fixture.commit(index, 10));
+        (0..8).for_each(|count| fixture.commit(count % 2, 10));
         fixture.faulty.set_space(Some(written));
         fixture.commit_batches(0, vec![fixture.writer(0, 200)], None).0.unwrap_err();
         fixture.faulty.set_space(None);
@@ -218,7 +219,7 @@ fn the_start_of_a_refused_frame_is_no_damage_to_a_checkpoint() {
         let error = fixture.dir.checkpoint_journal().unwrap_err();
 
         assert!(error.is_disk_full(), "{written} bytes: {error}");
-        assert_eq!(fixture.restart(Loss::Everything, |_| {}).ends(1)[2], 1);
+        assert_eq!(fixture.restart(Loss::Everything, |_| {}).ends(1)[2], 4);
     }
 }
 

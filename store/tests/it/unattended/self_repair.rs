@@ -68,6 +68,8 @@ fn a_backup_that_was_made_without_the_manifest_can_be_updated() {
 
         disk.names().remove(format!("{ROOT}/kseg-manifest").as_ref()).unwrap();
         assert_eq!(store.backup("/backup").unwrap().warnings.len(), 1);
+        // New records make the store write its manifest again.
+        append(&first(&store, "jobs"), 1);
         store.close().unwrap();
         open(&disk).backup("/backup").unwrap();
 

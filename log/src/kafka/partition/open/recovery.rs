@@ -43,7 +43,7 @@
 //! [`decision`](super::decision) decides whether damage is truncated. It has two limits:
 //!
 //! - A damaged last batch whose own final 16 bytes are zeros looks like an unwritten tail, and is saved to a `.cut` file.
-//! - A raised base offset is not detected in the last batch of a compacted topic.
+//! - A raised base offset is not detected in the last batch of a compacted topic that has no record of its contents.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
