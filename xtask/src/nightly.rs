@@ -490,10 +490,12 @@ fn simulation(options: &Options) -> Outcome {
     let campaigns = store_seeds(options.seed, options.share(STORE_SEEDS));
     let outcomes = campaigns.map(|seeds| {
         let mut tests = TestProgram::build("nightly", "store", "simulation")?.command(&[])?;
-        tests.args(["--skip", LIVENESS]).env("KSEG_SWEEP", "all");
+        // The output has the counts of excuses and known failures.
+        tests.args(["--skip", LIVENESS, "--nocapture"]).env("KSEG_SWEEP", "all");
         shell::run(tests.env("KSEG_SEEDS", format!("{seeds:?}")))
     });
-    let progress = selected("store", "simulation", &[LIVENESS], &[("KSEG_SEEDS", options.seeds(2000))]);
+    let variables = [("KSEG_SEEDS", options.seeds(2000)), ("RUST_TEST_NOCAPTURE", "1".to_owned())];
+    let progress = selected("store", "simulation", &[LIVENESS], &variables);
 
     Outcome::from_iter(outcomes).and(progress).and(shell::run(others.env("KSEG_SEEDS", options.seeds(1000))))
 }

@@ -14,6 +14,8 @@ mod reopening;
 mod repairs;
 mod replicas;
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +28,7 @@ use kseg_log::runtime::SystemClock;
 use kseg_log::{Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 
 use self::calls::{Caller, Stale};
+use self::losses::Excuse;
 use self::model::Model;
 use crate::sample::simulation_seeds;
 
@@ -75,19 +78,32 @@ fn a_directory_without_replicas_has_all_synced_records_or_fails() {
 }
 
 fn run_seeds(sample: u64, kind: fn() -> Kind) {
-    let fails =
-        |&seed: &u64| std::panic::catch_unwind(|| simulation::run(seed, move || run(seed, kind()))).is_err();
-    let failed = Vec::from_iter(simulation_seeds(sample, 2000).filter(fails));
+    let mut failed = Vec::new();
+    let mut excused: BTreeMap<Excuse, Vec<u64>> = BTreeMap::new();
+    for seed in simulation_seeds(sample, 2000) {
+        match std::panic::catch_unwind(|| simulation::run(seed, move || run(seed, kind()))) {
+            Ok(needed) => needed.into_iter().for_each(|excuse| excused.entry(excuse).or_default().push(seed)),
+            Err(_) => failed.push(seed),
+        }
+    }
+
+    for (excuse, seeds) in excused {
+        // The harness would hide the output of a test that passes.
+        let _ =
+            writeln!(std::io::stderr(), "{} seeds have needed the excuse {excuse:?}: {seeds:?}", seeds.len());
+    }
     assert_eq!(failed, [0_u64; 0], "these seeds failed");
 }
 
-fn run(seed: u64, kind: Kind) {
+/// Returns the excuses that the seed has needed.
+fn run(seed: u64, kind: Kind) -> BTreeSet<Excuse> {
     let spec = BACKENDS[below(BACKENDS.len() as u64) as usize];
     println!("seed {seed}: {spec}, {kind:?}");
 
     let mut disk = Arc::new(PowerLoss::imitating(spec.parse().unwrap(), seed));
     let model = Arc::new(Mutex::new(Model::default()));
     let stale = Arc::new(Mutex::new(Stale::default()));
+    let mut excuses = BTreeSet::new();
     for _ in 0..LIVES {
         let life = Life::open(&disk, kind);
         model.lock().check_reopened(&life.log);
@@ -101,14 +117,14 @@ fn run(seed: u64, kind: Kind) {
         threads.into_iter().for_each(|thread| thread.join().unwrap());
 
         let acknowledged = model.lock().durable();
-        life.end(&mut model.lock());
+        life.end(&mut model.lock(), has_fault);
         let start = life.log.log_start_offset();
         drop(life);
         repairs::check(&disk, kind);
         if !kind.is_replica {
             // A fault can fail a sync after its records have become durable, and before it has recorded that.
             let end = if has_fault { acknowledged } else { model.lock().durable() };
-            losses::check(&disk, kind, start.min(end)..end);
+            excuses.extend(losses::check(&disk, kind, start.min(end)..end));
         }
 
         if has_fault || below(2) == 0 {
@@ -123,6 +139,7 @@ fn run(seed: u64, kind: Kind) {
         }
     }
     model.lock().check_reopened(&Life::open(&disk, kind).log);
+    excuses
 }
 
 /// Schedules a fault in every second life, and returns whether it has.
@@ -177,9 +194,9 @@ impl Life {
     }
 
     /// Closes the log, abandons it or leaves it to be dropped.
-    fn end(&self, model: &mut Model) {
+    fn end(&self, model: &mut Model, has_fault: bool) {
         if !model.is_stopped {
-            model.check_open(&self.log);
+            model.check_open(&self.log, has_fault);
         }
 
         let choice = below(3);

@@ -7,7 +7,7 @@ use kseg_store::{Ack, Error, ErrorKind};
 
 use crate::calls::{Called, Caller, Halt, Handle, either};
 use crate::coverage::RarePath;
-use crate::oracle::{CONSUMERS, Change, Demand, Effect, Tick};
+use crate::oracle::{Admission, CONSUMERS, Change, Demand, Effect, Tick};
 use crate::plan::{Choose, DAY};
 use crate::records::Entry;
 use crate::run::require;
@@ -85,7 +85,13 @@ impl Caller {
             let one = entries[0].record();
             let by_key = topic.partition_for([entries[0].key]) == place.index && self.rng.bool();
             let timeout = self.rng.one_in(4).then(|| Duration::from_millis(self.rng.scaled(9)));
-            match (by_key, timeout) {
+
+            // Only such an append waits for room, which takes time.
+            let began = env::Instant::now();
+            if timeout.is_some() {
+                self.run.oracle.get().set_admission(call, Admission::Delayed);
+            }
+            let ack = match (by_key, timeout) {
                 (true, None) => either!(self, topic.append(one), topic.append_async(one)),
                 (false, None) => either!(self, partition.append(one), partition.append_async(one)),
                 (true, Some(time)) => {
@@ -98,9 +104,22 @@ impl Caller {
                         partition.append_timeout_async(one, time)
                     )
                 }
+            };
+            if began.elapsed().is_zero() {
+                self.run.oracle.get().set_admission(call, Admission::Direct);
             }
+            ack
         };
+        self.note_refusal(call, &ack, &[handle]);
         Queued { call, ack, targets: vec![handle], expected }
+    }
+
+    /// Records at once that a cap has refused a call, because retention can react to that before the caller waits.
+    fn note_refusal(&self, call: Tick, ack: &Called<Ack>, targets: &[&Handle]) {
+        let Err(Halt::Failed(Error::PartitionFull { path, .. })) = ack else { return };
+        let full = targets.iter().find(|handle| path.ends_with(handle.place.to_string()));
+        let place = full.expect("the error names a partition of the call").place;
+        self.run.oracle.get().set_admission(call, Admission::Refused(place));
     }
 
     /// Waits for a call and checks its result. Returns `false` if a cap or an expected offset has refused it.
@@ -232,6 +251,7 @@ impl Caller {
             Ok(()) if self.may_cancel && self.rng.one_in(12) => Err(Halt::Cancelled),
             Ok(()) => either!(self, transaction.commit(), transaction.commit_async()),
         };
+        self.note_refusal(call, &ack, &targets);
         match self.finish(Queued { call, ack, targets, expected }) {
             Ok(false) => Ok(()),
             result if !self.program.has_journal => self.refused(result, ErrorKind::InvalidInput),

@@ -12,6 +12,7 @@ use kseg_io_backends::internal::env::simulation::block_on;
 use kseg_store::{Codec, Durability, Error, ErrorKind, Partition, Store, Topic};
 
 use crate::coverage::RarePath;
+use crate::excuses::Excuse;
 use crate::oracle::{CONSUMERS, Change, Demand, Effect, Place, Settings, Tick};
 use crate::plan::{Api, Choose, TopicPlan};
 use crate::run::{Rule, Run, Shared};
@@ -404,6 +405,7 @@ impl Caller {
                 if matches!(halt.kind(), Some(ErrorKind::InvalidInput | ErrorKind::Other))
                     && self.run.has_damage(|damage| !damage.extents.is_empty()) =>
             {
+                self.run.excused.note(Excuse::BackupOfDamagedStore);
                 Ok(())
             }
             result => result.map(drop),

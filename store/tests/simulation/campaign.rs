@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::coverage::{RARE_PATHS, RarePath};
 use crate::driver::execute;
+use crate::excuses::{Excuse, Tally};
 use crate::expected::Expected;
 use crate::plan::Plan;
 use crate::run::{Outcome, Violation};
@@ -18,7 +19,6 @@ use crate::run::{Outcome, Violation};
 /// The most runs that are spent on shortening a plan.
 const SHRINK_RUNS: u32 = 200;
 
-#[derive(Default)]
 pub(crate) struct Summary {
     pub(crate) failed: Vec<u64>,
     passed: u64,
@@ -26,6 +26,7 @@ pub(crate) struct Summary {
     expected: BTreeMap<Expected, Vec<u64>>,
     /// The number of seeds that reached each path.
     paths: BTreeMap<RarePath, u64>,
+    excuses: Tally,
     time: Duration,
 }
 
@@ -36,7 +37,7 @@ pub(crate) fn run(seeds: Range<u64>) -> Summary {
     let started = Instant::now();
     let is_brief = std::env::var_os("KSEG_FAIL_FAST").is_some();
     let is_traced = std::env::var_os("KSEG_TRACE").is_some();
-    let summary = Mutex::new(Summary::default());
+    let summary = Mutex::new(Summary::new());
 
     for_each_seed(seeds.clone(), &|seed| {
         let plan = Plan { is_traced, ..Plan::new(seed) };
@@ -120,8 +121,20 @@ fn shrink(mut plan: Plan) -> Plan {
 }
 
 impl Summary {
+    fn new() -> Summary {
+        Summary {
+            failed: Vec::new(),
+            passed: 0,
+            expected: BTreeMap::new(),
+            paths: BTreeMap::new(),
+            excuses: Tally::new(Excuse::OF_CALLS),
+            time: Duration::ZERO,
+        }
+    }
+
     fn add(&mut self, plan: &Plan, outcome: &Outcome) {
         outcome.paths.iter().for_each(|&path| *self.paths.entry(path).or_default() += 1);
+        self.excuses.add(&outcome.excused);
 
         match (&outcome.violation, outcome.expected) {
             (None, _) => self.passed += 1,
@@ -154,6 +167,7 @@ impl fmt::Display for Summary {
             writeln!(f, "{:6}  {description}", self.paths.get(path).unwrap_or(&0))?;
         }
 
+        write!(f, "{}", self.excuses)?;
         for (failure, seeds) in &self.expected {
             writeln!(f, "expected failure {failure:?} in the seeds {seeds:?}")?;
         }

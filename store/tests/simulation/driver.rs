@@ -17,6 +17,7 @@ use crate::calls::{Caller, Program};
 use crate::campaign::panic_message;
 use crate::coverage::RarePath;
 use crate::damage::Target;
+use crate::excuses::Excuse;
 use crate::plan::{Action, Choose, DAY, HOUR, Operator, Plan, Step, Stop, Trouble};
 use crate::reads::view_store;
 use crate::run::{Checked, Outcome, ROOT, Rule, Run, Shared, Violation};
@@ -191,7 +192,8 @@ impl Driver {
 
         for warning in &store.recovery().warnings {
             run.report(warning);
-            if !has_cause && !run.oracle.get().has_unfinished_creation() {
+            let has_unfinished_creation = run.oracle.get().has_unfinished_creation();
+            if !has_cause && !run.excused.allows(Excuse::UnfinishedCreation, has_unfinished_creation) {
                 run.judge(|_| Rule::NoFalseAlarm.broken(format_args!("open warned: {warning}")));
             }
         }
@@ -394,8 +396,9 @@ impl Driver {
     }
 }
 
+/// Names a setting, because only that replaces lost ones.
 fn idle_config() -> TopicConfig {
-    TopicConfig::new().partitions(64)
+    TopicConfig::new().partitions(64).compacted(false)
 }
 
 /// Waits for the oldest threads until at most `remaining` are left. The driver collects their panics.

@@ -13,6 +13,7 @@ use kseg_store::{Error, ErrorKind};
 
 use crate::coverage::RarePath;
 use crate::damage::{Harm, Target};
+use crate::excuses::Excuse;
 use crate::expected::Circumstances;
 use crate::image::as_image;
 use crate::plan::{Choose, Plan, Trouble};
@@ -20,6 +21,7 @@ use crate::run::{Rule, Run};
 
 /// The size of an entry of a time index, which is the larger kind.
 const TIME_ENTRY_LEN: u64 = 12;
+const PAGE_LEN: u64 = 4096;
 
 pub(crate) struct Host {
     pub(crate) disk: Arc<PowerLoss>,
@@ -173,12 +175,17 @@ impl Host {
             return None;
         }
 
-        self.writer.has_failed_overwrite |=
-            size > *space && path.file_stem().is_some_and(|stem| stem == "kseg-journal");
-        // Linux ends a write only at a page boundary, which the first entry of an index cannot cross.
+        let is_journal = path.file_stem().is_some_and(|stem| stem == "kseg-journal");
+        self.writer.has_failed_overwrite |= is_journal && size > *space;
+
+        // Linux ends a write only at a page boundary. The first entry of an index crosses none, and a journal's writes start at one.
         let is_index = path.extension().is_some_and(|ending| ending == "index" || ending == "timeindex");
         let splits_entry = is_index && *space < size.min(TIME_ENTRY_LEN);
-        let written = if splits_entry { 0 } else { size.min(*space) };
+        let written = match *space {
+            _ if splits_entry => 0,
+            space if is_journal && space < size => space / PAGE_LEN * PAGE_LEN,
+            space => size.min(space),
+        };
         *space -= written;
         match call {
             _ if written == size => None,
@@ -326,7 +333,7 @@ impl Run {
                 damage.target == Target::Journal || !matches!(damage.harm, Harm::FlipBit { .. })
             });
         let is_full = error.kind() == ErrorKind::DiskFull && !matches!(error, Error::RecordsLost { .. });
-        if has_reserve && is_full && !needs_more {
+        if has_reserve && is_full && !self.excused.allows(Excuse::ReserveTooSmall, needs_more) {
             self.judge(|_| Rule::Progress.broken(format_args!("cannot {work} on a full disk: {error}")));
         }
     }

@@ -14,7 +14,7 @@ mod subject;
 mod watch;
 
 use std::fmt::Display;
-use std::panic::catch_unwind;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ use self::plan::{Api, LOAD_TIME, Plan};
 use self::subject::{Failure, Subject};
 use self::watch::Watch;
 use crate::campaign::{for_each_seed, panic_message};
+use crate::excuses::{Excuse, Excused, Tally};
 use crate::run::{Rule, Violation};
 use crate::sample::simulation_seeds;
 
@@ -59,12 +60,14 @@ struct Run {
     started: Instant,
     /// The first violation of each rule.
     violations: Mutex<Vec<Violation>>,
+    excused: Excused,
 }
 
 fn check_seeds(api: Api) {
     let seeds = simulation_seeds(SAMPLE, SAMPLE);
     let is_single = seeds.end - seeds.start == 1;
     let failed = Mutex::new(Vec::new());
+    let excuses = Mutex::new(Tally::new(Excuse::OF_PROGRESS));
 
     for_each_seed(seeds, &|seed| {
         let plan = Plan::new(api, seed);
@@ -73,28 +76,37 @@ fn check_seeds(api: Api) {
             println!("{plan:#?}");
         }
 
-        let violations = catch_unwind(|| simulation::run(seed, move || execute(plan)))
-            .unwrap_or_else(|panic| Vec::from_iter(Rule::NoPanicOrHang.broken(panic_message(&*panic)).err()));
+        let excused = Excused::default();
+        let own_excused = excused.clone();
+        let violations =
+            catch_unwind(AssertUnwindSafe(|| simulation::run(seed, move || execute(plan, own_excused))))
+                .unwrap_or_else(|panic| {
+                    Vec::from_iter(Rule::NoPanicOrHang.broken(panic_message(&*panic)).err())
+                });
         for Violation { rule, message, .. } in &violations {
             println!("seed {seed} violates {rule:?} in a {api:?}{long_work}: {message}");
         }
 
+        excuses.lock().add(&excused);
         failed.lock().extend((!violations.is_empty()).then_some(seed));
         violations.is_empty()
     });
+
+    print!("The progress phase of a {api:?}:\n{}", excuses.lock());
 
     let mut failed = failed.into_inner();
     failed.sort_unstable();
     assert_eq!(failed, [0_u64; 0], "these seeds failed; to repeat one: cargo xtask simulate --liveness SEED");
 }
 
-fn execute(plan: Plan) -> Vec<Violation> {
+fn execute(plan: Plan, excused: Excused) -> Vec<Violation> {
     let run = Arc::new(Run {
         device: Device::new(&plan),
         ledgers: plan.topics.iter().map(|_| Mutex::default()).collect(),
         plan,
         started: Instant::now(),
         violations: Mutex::default(),
+        excused,
     });
 
     let loaded = simulation::process(DESCRIPTOR_LIMIT, || run.load_and_idle());

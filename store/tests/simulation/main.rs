@@ -10,6 +10,7 @@ mod consume;
 mod coverage;
 mod damage;
 mod driver;
+mod excuses;
 mod expected;
 mod host;
 mod image;
@@ -51,7 +52,10 @@ fn random_calls_and_faults_agree_with_the_model() {
 #[test]
 fn a_store_that_repairs_itself_works_after_repeated_damage() {
     let first = plan::FIRST_UNATTENDED_SEED + selected_seeds().start % plan::FIRST_UNATTENDED_SEED;
-    assert_eq!(campaign::run(first..first + size(1, SAMPLE / 2)).failed, [0_u64; 0], "these seeds failed");
+    let summary = campaign::run(first..first + size(1, SAMPLE / 2));
+    println!("{summary}");
+
+    assert_eq!(summary.failed, [0_u64; 0], "these seeds failed");
 }
 
 #[test]

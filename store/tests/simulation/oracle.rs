@@ -29,6 +29,7 @@ pub(crate) use self::register::Tick;
 use self::register::{Floor, Register};
 pub(crate) use self::store::{StoreView, TopicView};
 use crate::damage::Damage;
+use crate::excuses::Excused;
 use crate::plan::TopicPlan;
 use crate::records::Entry;
 use crate::run::{Checked, require};
@@ -75,6 +76,7 @@ pub(crate) struct Oracle {
     pub(crate) last_stop: Tick,
     /// The number of recoveries that have dropped records.
     pub(crate) rollbacks: u32,
+    excused: Excused,
 }
 
 /// The settings of a topic that change during a run.
@@ -138,6 +140,18 @@ struct Call {
     /// When the call was first known to have taken effect. For a cancelled call, that can be after its end.
     applied: Tick,
     effect: Effect,
+    admission: Admission,
+}
+
+/// The response of a cap to the records of a call.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Admission {
+    /// No cap is known to have held them back.
+    Direct,
+    /// They wait for room, or have done so.
+    Delayed,
+    /// The call has failed, because this partition is full.
+    Refused(Place),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -189,6 +203,10 @@ impl fmt::Debug for Change {
 }
 
 impl Oracle {
+    pub(crate) fn new(excused: Excused) -> Oracle {
+        Oracle { excused, ..Oracle::default() }
+    }
+
     pub(crate) fn tick(&mut self) -> Tick {
         self.now += 1;
         self.now
@@ -277,9 +295,20 @@ impl Oracle {
         let changes = changes.to_vec();
         self.calls.insert(
             call,
-            Call { changes, is_transaction, ended: Tick::MAX, applied: Tick::MAX, effect: Effect::Unknown },
+            Call {
+                changes,
+                is_transaction,
+                ended: Tick::MAX,
+                applied: Tick::MAX,
+                effect: Effect::Unknown,
+                admission: Admission::Direct,
+            },
         );
         call
+    }
+
+    pub(crate) fn set_admission(&mut self, call: Tick, admission: Admission) {
+        self.calls.get_mut(&call).unwrap().admission = admission;
     }
 
     /// Records that a call has returned or was cancelled.

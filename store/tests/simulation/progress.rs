@@ -11,6 +11,7 @@ use kseg_store::{Error, Health, StoredRecord};
 use crate::calls::{Called, Caller, Halt, Handle, Program};
 use crate::coverage::RarePath;
 use crate::driver::{Driver, RESTARTS};
+use crate::excuses::Excuse;
 use crate::host::files;
 use crate::plan::{DAY, HOUR, Operator, Stop};
 use crate::run::{Checked, ROOT, Rule, Violation, require};
@@ -76,6 +77,9 @@ impl Driver {
         let attempts = if run.is_damaged() || run.config.has_short_runs { RESTARTS } else { 1 };
         let mut verdict = Ok(());
         for _ in 0..attempts {
+            if verdict.is_err() {
+                run.excused.note(Excuse::ProgressAfterRestart);
+            }
             self.live(|driver, program| {
                 verdict = driver.check_progress(program);
                 Stop::Close
@@ -87,6 +91,7 @@ impl Driver {
 
         // A store does not repair the files that it never reads.
         if run.is_damaged() && run.config.operator == Operator::Absent && self.verify().is_err() {
+            run.excused.note(Excuse::UnreadDamage);
             self.repair();
         }
         let verified = self.verify();

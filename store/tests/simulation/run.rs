@@ -10,6 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::coverage::RarePath;
 use crate::damage::{Damage, Harm, Target};
+use crate::excuses::Excused;
 use crate::expected::{Expected, Symptom};
 use crate::host::Host;
 use crate::oracle::{Oracle, Tick};
@@ -104,6 +105,7 @@ pub(crate) struct Outcome {
     pub(crate) damage: Vec<Damage>,
     pub(crate) history: Vec<String>,
     pub(crate) paths: BTreeSet<RarePath>,
+    pub(crate) excused: Excused,
 }
 
 /// State of the test itself. Using it is not a point at which threads switch.
@@ -123,18 +125,21 @@ pub(crate) struct Run {
     pub(crate) host: Shared<Host>,
     pub(crate) oracle: Shared<Oracle>,
     pub(crate) tools: Shared<Tools>,
+    pub(crate) excused: Excused,
     outcome: Arc<Shared<Outcome>>,
     started: Instant,
 }
 
 impl Run {
     pub(crate) fn new(plan: &Plan, outcome: Arc<Shared<Outcome>>) -> Arc<Run> {
+        let excused = outcome.get().excused.clone();
         Arc::new(Run {
             config: plan.config.clone(),
             is_traced: plan.is_traced,
             host: Shared(Mutex::new(Host::new(plan))),
-            oracle: Shared::default(),
+            oracle: Shared(Mutex::new(Oracle::new(excused.clone()))),
             tools: Shared::default(),
+            excused,
             outcome,
             started: Instant::now(),
         })

@@ -14,6 +14,7 @@ use kseg_repair::{Finding, Problem, Severity, StepKind, Verifier};
 use kseg_store::{Error, ErrorKind, ReadOnlyStore, Record, Store, StoreBuilder};
 
 use crate::coverage::RarePath;
+use crate::excuses::Excuse;
 use crate::expected::Symptom;
 use crate::host::files;
 use crate::layout::{Batch, batches};
@@ -123,7 +124,7 @@ impl Run {
 
         // Until the store is reopened, other processes can see records that a failed sync has lost.
         let has_lost_records = self.era() != era || self.host.get().has_unsaved_pages;
-        if self.disk().is_off() || has_lost_records {
+        if self.disk().is_off() {
             return;
         }
         // A shutdown that fails, or meets a full disk, keeps the journal.
@@ -137,14 +138,19 @@ impl Run {
             Err(Complaint::Error(error)) if error.kind() == ErrorKind::DiskFull => {}
             // A crash leaves files that need a recovery.
             Err(Complaint::Error(error)) if has_crashed && error.kind() == ErrorKind::ReopenRequired => {}
-            Err(_) if tool == Tool::Verify && (has_crashed || self.is_damaged()) => {}
-            // A backup that has lost records refuses its update with `InvalidInput`.
             Err(Complaint::Error(error))
                 if self.is_damaged()
-                    && matches!(
-                        error.kind(),
-                        ErrorKind::Corrupt | ErrorKind::ReopenRequired | ErrorKind::InvalidInput
-                    ) => {}
+                    && matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::ReopenRequired) => {}
+            Err(_) if has_lost_records => self.excused.note(Excuse::DroppedRecordsSeen),
+            Err(_) if tool == Tool::Verify && (has_crashed || self.is_damaged()) => {
+                self.excused.note(Excuse::VerifyDuringFault)
+            }
+            // A backup refuses an update that would remove records which the store has lost.
+            Err(Complaint::Error(error))
+                if tool == Tool::Backup && error.kind() == ErrorKind::InvalidInput && self.is_damaged() =>
+            {
+                self.excused.note(Excuse::BackupOfDamagedStore)
+            }
             Err(Complaint::Error(error)) => {
                 let is_deleted = tool == Tool::Read && error.kind() == ErrorKind::Closed;
                 let symptom = is_deleted.then_some(Symptom::ReaderFindsTopicDeleted);
@@ -198,6 +204,7 @@ impl Run {
         let first = view.records.first().map_or(view.end, |record| record.offset());
         if self.oracle.get().has_damaged_deletion(place, first, earlier_damage) {
             view.covered.start = first;
+            self.excused.note(Excuse::UndoneDeletion);
         }
 
         self.reach(RarePath::OutsideRead);
@@ -253,7 +260,7 @@ impl Run {
                     Ok(())
                 }
             })
-            && *era == self.era()
+            && !self.excused.allows(Excuse::DroppedRecordsSeen, *era != self.era())
         {
             self.fail(found.rule, format_args!("backup: {}", found.message));
         }

@@ -56,6 +56,13 @@ pub(super) const FAULTS: &[Fault] = &[
         model: MODEL,
     },
     Fault {
+        name: "cap-deletes-a-batch-too-many",
+        file: "store/src/upkeep/oversized.rs",
+        find: "is_needed && !blocks_append",
+        replace: "$OLD && !$ON",
+        model: MODEL,
+    },
+    Fault {
         name: "consumer-saves-one-partition",
         file: "store/src/read/consumer/commit.rs",
         find: "in self.unsaved(records)",

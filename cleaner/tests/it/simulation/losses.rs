@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use kseg_format::{Batches, Offset};
 use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_log::internal::own_files::PENDING;
 
 use super::model::read;
 use super::repairs::{FOLDER, repair};
@@ -13,39 +14,60 @@ use super::{Kind, Life, below};
 
 const SECTOR: usize = 512;
 
+/// A limit of the guarantees, which `docs/simulation.md` lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Excuse {
+    /// A damaged file decides whether an interrupted compaction is finished.
+    DamagedSwap,
+    /// An interrupted truncation inside a batch has left the earlier records of that batch only in a file that is then removed.
+    LostPendingFile,
+}
+
 /// Compares a damaged copy with an intact one. The records in `durable` were synced, and not deleted.
-pub(super) fn check(disk: &PowerLoss, kind: Kind, durable: Range<Offset>) {
+///
+/// Returns the excuse for a difference, if there is one.
+pub(super) fn check(disk: &PowerLoss, kind: Kind, durable: Range<Offset>) -> Option<Excuse> {
     let damaged = Arc::new(disk.after(Loss::Nothing));
-    let Some(path) = choose_file(&damaged, kind) else { return };
+    let path = choose_file(&damaged, kind)?;
     damage(&damaged, &path);
+    let has_lost_pending_file = path.ends_with(PENDING) && damaged.names().stat(&path).unwrap().is_none();
 
     let intact = Life::open(&Arc::new(disk.after(Loss::Nothing)), kind);
     let (start, expected) = (intact.log.log_start_offset(), read(&intact.log).unwrap());
 
-    let found = match Life::try_open(&damaged, kind).and_then(|life| read(&life.log)) {
+    let contents = |life: Life| Ok((read(&life.log)?, life.log.log_end_offset()));
+    let (found, end) = match Life::try_open(&damaged, kind).and_then(contents) {
         Ok(found) => found,
         Err(error) => {
             println!("the damaged copy fails: {error}");
             repair(&damaged, kind);
             let repaired = Life::try_open(&damaged, kind).and_then(|life| read(&life.log));
-            return drop(repaired.expect("a repair is the remedy"));
+            repaired.expect("a repair is the remedy");
+            return None;
         }
     };
 
-    for (offset, record) in expected.range(durable) {
+    let mut excuse = None;
+    for (offset, record) in
+        expected.range(durable).filter(|&(offset, record)| found.get(offset) != Some(record))
+    {
+        if has_lost_pending_file && *offset >= end {
+            excuse = Some(Excuse::LostPendingFile);
+            continue;
+        }
+
         let is_replaced = found.range(offset.next()..).any(|(_, later)| later.key == record.key);
-        // A file that is lost can decide whether an interrupted compaction is finished.
-        let is_compacted =
-            !found.contains_key(offset) && (is_replaced || record.value.is_none()) && is_of_swap(&path);
-        assert!(
-            is_compacted || found.get(offset) == Some(record),
-            "record {offset} is lost without an error"
-        );
+        let is_compacted = !found.contains_key(offset) && (is_replaced || record.value.is_none());
+        assert!(is_compacted && is_of_swap(&path), "record {offset} is lost without an error");
+        excuse = Some(Excuse::DamagedSwap);
     }
-    for (offset, record) in found.range(start..).filter(|_| !is_of_swap(&path)) {
-        let is_kept = expected.get(offset) == Some(record);
-        assert!(is_kept || *offset >= intact.log.log_end_offset(), "record {offset} is wrong");
+    for (offset, record) in found.range(start..intact.log.log_end_offset().max(start)) {
+        if expected.get(offset) != Some(record) {
+            assert!(is_of_swap(&path), "record {offset} is wrong");
+            excuse = Some(Excuse::DamagedSwap);
+        }
     }
+    excuse
 }
 
 fn is_of_swap(path: &Path) -> bool {

@@ -89,9 +89,10 @@ impl Model {
     }
 
     /// Checks a log that no other thread changes, unless a fault keeps it from being read.
-    pub(super) fn check_open(&self, log: &Log) {
-        if let Ok(found) = read(log) {
-            self.check(&found);
+    pub(super) fn check_open(&self, log: &Log, has_fault: bool) {
+        match read(log) {
+            Ok(found) => self.check(&found),
+            Err(error) => assert!(has_fault, "no fault explains the failure of a read: {error}"),
         }
     }
 

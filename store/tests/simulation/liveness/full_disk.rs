@@ -1,5 +1,6 @@
 //! A queue fills the disk. The program, or its next process, must read it, delete records and append again.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use kseg_io_backends::internal::env::simulation::{DESCRIPTOR_LIMIT, process};
 use super::Run;
 use super::plan::{Api, KIB, MIB, Topic};
 use super::subject::{DirMode, Failure, Subject, is_disk_full};
+use crate::excuses::Excuse;
 use crate::run::ROOT;
 
 /// The free space that the queue fills.
@@ -22,6 +24,8 @@ const REFILL: u64 = 128 * KIB;
 const RETRY_TIME: Duration = Duration::from_millis(500);
 /// The free space without which XFS creates no file.
 const XFS_CREATION_SPACE: u64 = 190 * KIB;
+/// The files of a journal.
+const JOURNAL_FILES: [&str; 2] = ["kseg-journal.0", "kseg-journal.1"];
 /// The topic that the program creates and does not use.
 const UNUSED: &str = "unused";
 
@@ -75,6 +79,8 @@ struct Stage<'a> {
     mode: DirMode,
     /// Whether the program appends in atomic commits.
     is_atomic: bool,
+    /// The number of inodes of the disk, while it is limited.
+    inode_limit: Cell<Option<u64>>,
 }
 
 pub(super) fn check(run: &Run) -> Result<(), Failure> {
@@ -144,6 +150,7 @@ impl<'a> Stage<'a> {
             leftover,
             mode: if is_unreplicated { DirMode::Unreplicated } else { DirMode::Replica },
             is_atomic: is_unreplicated && (leftover == Leftover::Deleted || rng.bool()),
+            inode_limit: Cell::new(None),
         }
     }
 
@@ -228,9 +235,15 @@ impl<'a> Stage<'a> {
             self.leave_free(0);
         }
         if self.creation == Creation::NeedsInode {
-            let disk = &self.run.device.disk;
-            disk.set_inode_limit(Some(disk.used_inodes()));
+            self.leave_inodes(Some(0));
         }
+    }
+
+    /// Leaves this many free inodes, or any number.
+    fn leave_inodes(&self, count: Option<u64>) {
+        let disk = &self.run.device.disk;
+        self.inode_limit.set(count.map(|count| disk.used_inodes() + count));
+        disk.set_inode_limit(self.inode_limit.get());
     }
 
     /// Appends until the disk is full, and returns the acknowledged end offset.
@@ -273,25 +286,37 @@ impl<'a> Stage<'a> {
         step("the deletion", deleted)?;
         step("retention", subject.apply_retention(queue))?;
 
-        if self.run.plan.api == Api::Store {
-            // Deleting one segment adds files, and a store takes no appends while its reserve lacks them.
-            self.run.device.disk.set_inode_limit(None);
-        }
-        if self.lacks_inodes_for_journal() {
-            let topic = self.topics.last().expect("the stage has a topic");
-            step("an append without the journal", subject.append(topic, 0, &self.value))?;
-            self.run.device.disk.set_inode_limit(None);
-        }
-
-        let refilled = match self.refill(subject) {
-            Err(error) if is_disk_full(&error) && self.has_only_reserved_space() => {
-                self.leave_free(self.run.plan.compaction_space() + ROOM);
-                self.refill(subject)
+        let mut refilled = self.refill(subject);
+        for &excuse in Excuse::OF_PROGRESS {
+            if refilled.as_ref().is_err_and(is_disk_full) && self.lift(excuse, subject)? {
+                self.run.excused.note(excuse);
+                refilled = self.refill(subject);
             }
-            result => result,
-        };
+        }
         step("the next append", refilled)?;
         close(subject)
+    }
+
+    /// Gives the disk what it lacks if `excuse` explains a refused append, and returns whether it does.
+    fn lift(&self, excuse: Excuse, subject: &Subject) -> Result<bool, Failure> {
+        match excuse {
+            // Deleting one segment adds files.
+            Excuse::ReserveLacksInodes
+                if self.run.plan.api == Api::Store && self.inode_limit.get().is_some() =>
+            {
+                self.leave_inodes(None);
+            }
+            Excuse::JournalLacksInodes if self.lacks_inodes_for_journal()? => {
+                let topic = self.topics.last().expect("the stage has a topic");
+                step("an append without the journal", subject.append(topic, 0, &self.value))?;
+                self.leave_inodes(Some(JOURNAL_FILES.len() as u64));
+            }
+            Excuse::SpaceKeptForCompaction if self.has_only_reserved_space() => {
+                self.leave_free(self.run.plan.compaction_space() + ROOM);
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
     }
 
     /// Returns whether a record would fit, but only into the space for a compaction that the other process has blocked.
@@ -307,11 +332,15 @@ impl<'a> Stage<'a> {
     }
 
     /// A close or a recovery removes the journal, and the deletion of one segment may leave no inodes for a new one.
-    fn lacks_inodes_for_journal(&self) -> bool {
-        self.is_atomic
-            && self.creation == Creation::NeedsInode
-            && self.ending != Ending::Continues
-            && self.deletion != Deletion::Half
+    fn lacks_inodes_for_journal(&self) -> Result<bool, Failure> {
+        let Some(limit) = self.inode_limit.get().filter(|_| self.is_atomic) else { return Ok(false) };
+        let disk = &self.run.device.disk;
+
+        let mut missing = 0;
+        for name in JOURNAL_FILES {
+            missing += u64::from(disk.names().stat(&Path::new(ROOT).join(name))?.is_none());
+        }
+        Ok(missing > limit.saturating_sub(disk.used_inodes()))
     }
 
     fn refill(&self, subject: &Subject) -> Result<(), Failure> {

@@ -13,8 +13,8 @@
 //! - `Checkpoint`: The checkpoint file of recovery points covers a durable record within that file's interval. In a store, the limit is a
 //!   minute plus six checks.
 //! - `FullDisk`: The log opens, reads and deletes. It takes appends within one check, whatever the delay of deleted files. It refuses none
-//!   while a deleted folder waits. After a burst, cleanup makes room without a deletion. If another process blocks compaction, appends may
-//!   wait until the disk has the space that writers leave for it.
+//!   while a deleted folder waits. After a burst, cleanup makes room without a deletion. Any other refusal needs an
+//!   [excuse](crate::excuses).
 
 use std::time::Duration;
 

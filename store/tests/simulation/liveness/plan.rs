@@ -13,8 +13,8 @@
 //! - Clock: The wall clock is set back by half an hour during the load, unless a topic has retention by age.
 //! - Full disk: The process continues, closes or is killed. Another process may take the last blocks. The program deletes records or a
 //!   topic.
-//! - New files on the full disk: They are free, need 190 KiB of free blocks as on XFS, or find no inode. A store gets the inodes back
-//!   before its next append, and so does a `LogDir` that needs a new journal.
+//! - New files on the full disk: They are free, need 190 KiB of free blocks as on XFS, or find no inode. An append that is refused for lack of
+//!   them needs an [excuse](crate::excuses).
 //! - Other topics on the full disk: One is unused, was being created at the kill, or is deleted and waits for its delay. A `LogDir` is a
 //!   replica or has none, and may commit atomically.
 //! - Burst: A writer offers twice the size of the disk at once, to a compacted topic or to one whose retention is close to its cap. A round

@@ -6,6 +6,7 @@ use kseg_store::Loss;
 
 use super::{Oracle, Place, Tick, Written};
 use crate::damage::{Damage, Harm, POSITIONS_FOLDER, Target};
+use crate::excuses::Excuse;
 use crate::expected::Symptom;
 use crate::run::{Checked, require};
 
@@ -83,6 +84,13 @@ impl Oracle {
             || (self.is_outside && !self.damage.is_empty())
     }
 
+    /// Returns whether a loss `is_unclaimed`, and counts that excuse.
+    pub(super) fn excuses_unclaimed(&self, is_unclaimed: bool) -> bool {
+        let excuse =
+            if self.is_outside { Excuse::OutsideReaderLacksReports } else { Excuse::UnclaimedRecords };
+        self.excused.allows(excuse, is_unclaimed)
+    }
+
     /// Returns whether `damage` has hit only an index or deleted records.
     pub(crate) fn is_harmless(&self, damage: &Damage) -> bool {
         let is_deleted = || {
@@ -140,7 +148,9 @@ impl Oracle {
         let is_unknown = |&place: &Place| {
             let deleted = self.partition(place).start.at(self.now);
             let is_excused = |offset| {
-                offset < deleted || self.may_be_torn(place, offset) || self.may_be_unclaimed(place, offset)
+                offset < deleted
+                    || self.may_be_torn(place, offset)
+                    || self.excuses_unclaimed(self.may_be_unclaimed(place, offset))
             };
             loss.offsets.clone().all(is_excused)
         };

@@ -5,8 +5,9 @@ use std::ops::Range;
 
 use kseg_store::StoredRecord;
 
-use super::{CONSUMERS, Change, Effect, Oracle, Place, Settings, Tick, Written};
+use super::{Admission, CONSUMERS, Change, Effect, Oracle, Place, Settings, Tick, Written};
 
+use crate::excuses::Excuse;
 use crate::plan::DAY;
 use crate::records::number_of;
 use crate::run::{Checked, Rule, require};
@@ -60,7 +61,7 @@ impl Oracle {
         let first = view.records.first().map_or(deleted, StoredRecord::offset);
         require!(
             Offsets,
-            first >= deleted || self.can_destroy_deletion(place),
+            first >= deleted || self.excused.allows(Excuse::UndoneDeletion, self.can_destroy_deletion(place)),
             "{place}: read the deleted offset {first}"
         );
 
@@ -152,20 +153,25 @@ impl Oracle {
             && (end..required).all(is_gone);
         require!(
             Records,
-            end >= required || may_be_cut,
+            end >= required || self.excuses_unclaimed(may_be_cut),
             "{place}: expected an end of at least {required}, found {end}"
         );
 
         let call_at =
             |offset| partition.records.get(&offset).map(|&number| self.records[number as usize].call);
         let is_inside = end > 0 && call_at(end).is_some_and(is_atomic) && call_at(end) == call_at(end - 1);
-        require!(Atomicity, !is_inside || may_be_cut, "{place}: the end {end} is inside an atomic append");
+        require!(
+            Atomicity,
+            !is_inside || self.excuses_unclaimed(may_be_cut),
+            "{place}: the end {end} is inside an atomic append"
+        );
         Ok(())
     }
 
     pub(crate) fn check_start(&mut self, place: Place, start: u64, since: Tick) -> Checked {
         let required = self.partition(place).start.at(since);
-        let is_kept = start >= required || self.can_destroy_deletion(place);
+        let is_kept = start >= required
+            || self.excused.allows(Excuse::UndoneDeletion, self.can_destroy_deletion(place));
         require!(Offsets, is_kept, "{place}: expected a start of at least {required}, found {start}");
 
         let mut allowed = self.partition(place).checked_start;
@@ -181,8 +187,10 @@ impl Oracle {
             self.partition(place).records.range(allowed.min(start)..start).map(|(offset, _)| offset)
         {
             let is_unnoticed = self.can_destroy(place, offset) && self.may_be_unclaimed(place, offset);
-            let may_be_gone =
-                self.may_have_expired(place, offset) || is_unnoticed || self.may_be_missing(place, offset);
+            let may_be_gone = self.may_have_expired(place, offset)
+                || self.may_be_missing(place, offset)
+                || self.excuses_unclaimed(is_unnoticed)
+                || self.excused.allows(Excuse::BatchBlockedAppend, self.has_blocked_append(place, offset));
             require!(
                 Records,
                 may_be_gone,
@@ -219,7 +227,7 @@ impl Oracle {
                 && self.has_lost_file(place);
             require!(
                 Records,
-                is_unnoticed || self.may_be_missing(place, offset),
+                self.may_be_missing(place, offset) || self.excuses_unclaimed(is_unnoticed),
                 "{place}: offset {offset} is missing; damaged: {}",
                 self.can_destroy(place, offset)
             );
@@ -249,26 +257,40 @@ impl Oracle {
         let is_old =
             self.record_at(place, offset).is_none_or(|record| record.entry.time + DAY <= self.latest_time());
 
-        // Records that a crash has dropped since then also counted.
-        let later = self.records.iter().filter(|record| record.offset.is_none_or(|own| own > offset));
-        let bytes: u64 =
-            later.filter(|record| record.place == place).map(|record| record.entry.size_max()).sum();
-        let exceeds = |limit| bytes >= limit || self.may_block_append(place, offset, bytes);
-        (plan.expires && is_old) || plan.retention_bytes.is_some_and(exceeds)
+        (plan.expires && is_old)
+            || plan.retention_bytes.is_some_and(|limit| self.bytes_after(place, offset) >= limit)
     }
 
-    /// Returns whether the batch at `offset` may have kept an append from fitting below the cap, together with `later_bytes`.
-    fn may_block_append(&self, place: Place, offset: u64, later_bytes: u64) -> bool {
-        let Some(own) = self.record_at(place, offset) else { return false };
-        let records = || self.records.iter().filter(|record| record.place == place);
-        let of_call = records().filter(|record| record.call == own.call);
-        let batch_bytes = of_call.map(|record| record.entry.size_max()).sum::<u64>().max(COMBINED_BATCH_MAX);
+    /// Returns an upper bound for the size that the records after `offset` have had, including those that a crash has dropped.
+    fn bytes_after(&self, place: Place, offset: u64) -> u64 {
+        let is_later = |record: &&Written| {
+            let is_refused = matches!(self.calls[&record.call].admission, Admission::Refused(_));
+            record.place == place && !is_refused && record.offset.is_none_or(|own| own > offset)
+        };
+        self.records.iter().filter(is_later).map(|record| record.entry.size_max()).sum()
+    }
 
-        let is_exceeded =
-            |settings: &Settings| settings.cap.is_some_and(|cap| batch_bytes + later_bytes > cap);
-        records().filter(|record| record.offset.is_none_or(|other| other > offset)).any(|later| {
-            self.settings(place.name, later.call).iter().any(is_exceeded)
-                && self.may_exceed_cap(place, later.call)
+    /// Returns an upper bound for the size of the records that `call` appends to a partition.
+    fn bytes_of(&self, place: Place, call: Tick) -> u64 {
+        let own = self.records.iter().filter(|record| record.place == place && record.call == call);
+        own.map(|record| record.entry.size_max()).sum()
+    }
+
+    /// Returns whether the cap has held back a later append, for which the size limit may have had to give up the batch at `offset`.
+    fn has_blocked_append(&self, place: Place, offset: u64) -> bool {
+        let has_limit = self.topics[place.topic].plan.retention_bytes.is_some();
+        let Some(own) = self.record_at(place, offset).filter(|_| has_limit) else { return false };
+        let kept = self.bytes_of(place, own.call).max(COMBINED_BATCH_MAX) + self.bytes_after(place, offset);
+
+        self.calls.iter().filter(|(_, state)| state.ended > own.call).any(|(&call, state)| {
+            let bytes = self.bytes_of(place, call);
+            let was_held_back = match state.admission {
+                Admission::Direct => false,
+                Admission::Delayed => bytes > 0 && self.may_exceed_cap(place, call),
+                Admission::Refused(full) => full == place,
+            };
+            let is_exceeded = |settings: &Settings| settings.cap.is_some_and(|cap| kept + bytes > cap);
+            was_held_back && self.settings(place.name, call).iter().any(is_exceeded)
         })
     }
 

@@ -3,6 +3,7 @@
 use kseg_store::PositionLoss;
 
 use super::{CONSUMERS, Oracle, Place, Tick, UNKNOWN_POSITION};
+use crate::excuses::Excuse;
 use crate::expected::Symptom;
 use crate::run::{Checked, require};
 
@@ -46,11 +47,13 @@ impl Oracle {
 
         // Nothing reveals the loss of the latest saves if the manifest lacks them.
         let earlier = partition.positions[consumer].values(self.last_clean_shutdown);
-        let is_unnoticed = (self.may_lack_claims || self.is_outside)
-            && self.can_destroy_positions()
-            && earlier.contains(&found);
+        let is_earlier = self.can_destroy_positions() && earlier.contains(&found);
 
-        let is_allowed = is_unnoticed || (has_moved_back && (is_reported || self.is_outside));
+        let is_allowed = (has_moved_back && is_reported)
+            || self
+                .excused
+                .allows(Excuse::OutsideReaderLacksReports, self.is_outside && (is_earlier || has_moved_back))
+            || self.excused.allows(Excuse::UnclaimedPosition, self.may_lack_claims && is_earlier);
         require!(
             Positions => has_moved_back.then_some(Symptom::PositionMovedBackUnreported),
             is_allowed,

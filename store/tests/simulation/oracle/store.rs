@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kseg_store::{Durability, Loss};
 
 use super::{CONSUMERS, Change, Demand, Effect, Oracle, PartitionView, Place, Tick};
+use crate::excuses::Excuse;
 use crate::plan::{DAY, TopicPlan};
 use crate::run::{Checked, Violation, require};
 
@@ -60,10 +61,14 @@ impl Oracle {
             let own = losses.iter().filter(|loss| loss.topic == place.name && loss.partition == place.index);
             self.partition_mut(place).lost.extend(own.flat_map(|loss| loss.offsets.clone()));
 
-            if !self.may_be_unclaimed(place, view.end) {
-                // Only a backup promises whole transactions. An atomic append is one batch, and a transaction can be several.
-                let is_one_batch = |call| !self.calls[&call].is_transaction;
-                self.check_end_with(place, view.end, since, Demand::Durable, is_one_batch)?;
+            // Only a backup promises whole transactions. An atomic append is one batch, and a transaction can be several.
+            let is_one_batch = |call| !self.calls[&call].is_transaction;
+            match self.check_end_with(place, view.end, since, Demand::Durable, is_one_batch) {
+                Err(_)
+                    if self
+                        .excused
+                        .allows(Excuse::UnclaimedRecords, self.may_be_unclaimed(place, view.end)) => {}
+                checked => checked?,
             }
             self.check_start(place, view.start, 0)?;
             self.check_gaps(place, view)?;
