@@ -103,7 +103,7 @@ impl MemoryFile {
         let now = now();
         let mut contents = self.file.contents.write();
         let result = change(&mut contents)?;
-        contents.modified = now;
+        contents.times = contents::Times::at(now);
         contents.version = contents::new_version();
         Ok(result)
     }

@@ -21,8 +21,22 @@ const CHUNK: u64 = Block::LEN as u64;
 pub(super) struct Contents {
     chunks: BTreeMap<u64, Extent>,
     len: u64,
-    pub(super) modified: SystemTime,
+    pub(super) times: Times,
     pub(super) version: u64,
+}
+
+/// The times of a file or a directory.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Times {
+    pub(super) modified: SystemTime,
+    pub(super) changed: SystemTime,
+}
+
+impl Times {
+    /// Returns the times after a write at `now`.
+    pub(super) fn at(now: SystemTime) -> Times {
+        Times { modified: now, changed: now }
+    }
 }
 
 enum Extent {
@@ -41,7 +55,7 @@ pub(super) fn new_version() -> u64 {
 
 impl Contents {
     pub(super) fn new(now: SystemTime) -> Self {
-        Self { chunks: BTreeMap::new(), len: 0, modified: now, version: new_version() }
+        Self { chunks: BTreeMap::new(), len: 0, times: Times::at(now), version: new_version() }
     }
 
     pub(super) fn len(&self) -> u64 {

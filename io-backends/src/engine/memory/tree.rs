@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use crate::backend::{Entry, Kind, Namespace, OpenHow, Stat, combine, sync_now};
 use crate::engine::memory::Inode;
-use crate::engine::memory::contents::new_version;
+use crate::engine::memory::contents::{Times, new_version};
 use crate::engine::memory::lock::{Guard, Lock};
 use crate::engine::std_namespace::dir_and_temp_path;
 use crate::error::IoError;
@@ -36,7 +36,7 @@ enum Node {
 
 #[derive(Debug, Clone)]
 struct Dir {
-    modified: SystemTime,
+    times: Times,
     version: u64,
     /// Follows the directory when it is renamed.
     claimed: Arc<AtomicBool>,
@@ -46,7 +46,7 @@ struct Dir {
 impl Dir {
     fn new() -> Self {
         Self {
-            modified: now(),
+            times: Times::at(now()),
             version: new_version(),
             claimed: Arc::new(AtomicBool::new(false)),
             lock: Lock::default(),
@@ -97,7 +97,7 @@ impl Tree {
     /// Records that the entry at `path` has been added or removed.
     fn touch_parent(&self, nodes: &mut Nodes, path: &Path) {
         if let Some(Node::Dir(dir)) = path.parent().and_then(|parent| nodes.get_mut(parent.as_os_str())) {
-            dir.modified = now();
+            dir.times = Times::at(now());
             dir.version = new_version();
         }
     }
@@ -297,7 +297,7 @@ impl Namespace for Tree {
             let len = old.len().min(contents.len() as u64);
             old.set_len(len)?;
             old.write(0, &[Bytes::copy_from_slice(contents)])?;
-            old.modified = now;
+            old.times = Times::at(now);
             old.version = new_version();
             Ok(())
         };
@@ -349,9 +349,10 @@ impl Namespace for Tree {
     }
 
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError> {
+        let times = Times { modified: to, changed: now() };
         match self.nodes.lock().get_mut(normal(path).as_os_str()) {
-            Some(Node::File(file)) => file.contents.write().modified = to,
-            Some(Node::Dir(dir)) => dir.modified = to,
+            Some(Node::File(file)) => file.contents.write().times = times,
+            Some(Node::Dir(dir)) => dir.times = times,
             None => return Err(IoError::new("set time", path, io::ErrorKind::NotFound.into())),
         }
         Ok(())
@@ -364,14 +365,16 @@ impl Node {
             Node::Dir(dir) => Stat {
                 version: Some(dir.version),
                 revision: Some(dir.version),
-                ..Stat::new(Kind::Dir, 0, dir.modified)
+                changed: Some(dir.times.changed),
+                ..Stat::new(Kind::Dir, 0, dir.times.modified)
             },
             Node::File(file) => {
                 let contents = file.contents.read();
                 Stat {
                     version: Some(contents.version),
                     revision: Some(contents.version),
-                    ..Stat::new(Kind::File, contents.len(), contents.modified)
+                    changed: Some(contents.times.changed),
+                    ..Stat::new(Kind::File, contents.len(), contents.times.modified)
                 }
             }
         }
