@@ -3,6 +3,8 @@
 mod alone;
 mod cases;
 mod concurrency;
+#[cfg(not(loom))]
+mod copy_over;
 mod faults;
 mod fixture;
 mod gapless;

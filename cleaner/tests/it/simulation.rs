@@ -4,12 +4,13 @@
 //!
 //! Each time its simulated process ends, the driver flips a bit in a copy of the files, and checks that a repair loses only the damaged
 //! batch. It also damages or removes a file in such a copy, and requires all synced records or an error. After a power loss, it
-//! opens another copy on a disk that fills up.
+//! opens another copy on a disk that fills up. Finally, it copies a closed state over the files of another moment.
 
 mod calls;
 mod full_disk;
 mod losses;
 mod model;
+mod moments;
 mod reopening;
 mod repairs;
 mod replicas;
@@ -30,6 +31,7 @@ use kseg_log::{Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartitio
 use self::calls::{Caller, Stale};
 use self::losses::Excuse;
 use self::model::Model;
+use self::moments::Moments;
 use crate::sample::simulation_seeds;
 
 const LIVES: u32 = 4;
@@ -104,6 +106,7 @@ fn run(seed: u64, kind: Kind) -> BTreeSet<Excuse> {
     let model = Arc::new(Mutex::new(Model::default()));
     let stale = Arc::new(Mutex::new(Stale::default()));
     let mut excuses = BTreeSet::new();
+    let mut moments = Moments::default();
     for _ in 0..LIVES {
         let life = Life::open(&disk, kind);
         model.lock().check_reopened(&life.log);
@@ -121,6 +124,7 @@ fn run(seed: u64, kind: Kind) -> BTreeSet<Excuse> {
         let start = life.log.log_start_offset();
         drop(life);
         repairs::check(&disk, kind);
+        moments.check(&disk, kind);
         if !kind.is_replica {
             // A fault can fail a sync after its records have become durable, and before it has recorded that.
             let end = if has_fault { acknowledged } else { model.lock().durable() };

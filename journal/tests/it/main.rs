@@ -1,5 +1,6 @@
 //! Tests of the journal on a simulated disk.
 
+mod copy_over;
 mod limits;
 mod recipe;
 mod sample;

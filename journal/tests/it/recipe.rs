@@ -11,6 +11,7 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_journal::internal::{FILE_NAMES, append_to_replayed};
 use kseg_journal::{Error, Journal, Journaled, Target, remove};
 
+use super::copy_over::copied_over;
 use super::{BLOCK, entry, nothing_to_sync, read, root};
 
 /// A journal size with two frames in each file.
@@ -441,4 +442,36 @@ fn a_journaled_target_opens_on_a_full_disk_and_commits_once_it_fits() {
             assert_eq!(accounts::balances(&bank).unwrap(), [-4, 4]);
         }
     }
+}
+
+#[test]
+fn a_closed_journal_opens_on_a_disk_without_free_inodes() {
+    let disk = Arc::new(PowerLoss::new());
+    let bank = accounts::open(disk.clone(), root(), SIZE).unwrap();
+    accounts::transfer(&bank, 1).unwrap();
+    bank.close().unwrap();
+
+    disk.set_inode_limit(Some(disk.used_inodes()));
+    let bank = accounts::open(disk.clone(), root(), SIZE).unwrap();
+    assert_eq!(accounts::balances(&bank).unwrap(), [-1, 1]);
+    assert_eq!(accounts::open(disk.clone(), root(), SIZE).err().unwrap().kind(), ErrorKind::WouldBlock);
+
+    disk.set_inode_limit(None);
+    accounts::transfer(&bank, 1).unwrap();
+}
+
+#[test]
+fn a_closed_copy_sets_aside_the_entries_of_another_moment() {
+    let closed = Arc::new(PowerLoss::new());
+    let bank = accounts::open(closed.clone(), root(), SIZE).unwrap();
+    accounts::transfer(&bank, 1).unwrap();
+    bank.close().unwrap();
+
+    let later = Arc::new(closed.after(Loss::Nothing));
+    let bank = accounts::open(later.clone(), root(), SIZE).unwrap();
+    accounts::transfer(&bank, 5).unwrap();
+
+    let restored = accounts::open(copied_over(&closed, &later, root()), root(), SIZE).unwrap();
+    assert_eq!(accounts::balances(&restored).unwrap(), [-1, 1]);
+    assert_eq!(restored.set_aside(), [root().join("kseg-journal.0.cut")]);
 }

@@ -16,6 +16,7 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, IoError, Loss, Metered, Pow
 use kseg_journal::internal::FILE_NAMES;
 use kseg_journal::{Error, Event, Follower, Journal, Journaled, Location, Mark, Target};
 
+use crate::copy_over::copied_over;
 use crate::sample::{random_seed, simulation_seeds};
 use crate::{BLOCK, root};
 
@@ -303,6 +304,23 @@ impl World {
         }
     }
 
+    /// Checks that the directory of a closed `Journaled` gets no entry from the one that it is copied over.
+    fn check_copy(&self) {
+        let open = |disk| Journaled::open(disk, root(), SIZE, Recovered(Mutex::new([0; 2]))).unwrap();
+        let below = self.disk.after(Loss::Nothing);
+
+        // A new directory is the older state, and a recovery of this one is the newer.
+        for closed in [PowerLoss::new(), below.after(Loss::Nothing)].map(Arc::new) {
+            open(closed.clone()).close().unwrap();
+
+            let mixed = copied_over(&closed, &below, root());
+            for _ in 0..2 {
+                let applied = *open(mixed.clone()).target().0.lock().unwrap();
+                assert_eq!(applied, [0; 2], "the entries of another moment were applied");
+            }
+        }
+    }
+
     /// Checks the recovery from a power loss at this moment. Returns the disk and the recovered counters.
     fn check(&self) -> (PowerLoss, [u8; 2]) {
         let before = self.counters.with(|model| model.clone());
@@ -356,6 +374,7 @@ fn run(is_manual: bool) -> bool {
 
         if !is_manual {
             world.check_damage();
+            world.check_copy();
         }
 
         let recovered;

@@ -1,7 +1,9 @@
 //! The rules that a log enforces for a program that uses it without a store.
 
 use std::path::Path;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Context, Poll, Wake, Waker};
 
 use kseg_format::{BatchOptions, LeaderEpoch, Origin, testing};
 use kseg_io_backends::{Backend, Call, Fault, Faulty};
@@ -153,4 +155,29 @@ fn an_append_during_an_exact_truncation_is_refused() {
     log.truncate_exactly_to(Offset::new(2)).unwrap();
     assert!(matches!(RACED.get(), Some(Err(Error::Busy { .. }))));
     assert_eq!(offsets(&log), [0, 1]);
+}
+
+#[test]
+fn a_failed_sync_wakes_a_waiting_reader_with_an_error() {
+    struct Signal(crossbeam_channel::Sender<()>);
+    impl Wake for Signal {
+        fn wake(self: Arc<Self>) {
+            self.0.send(()).unwrap();
+        }
+    }
+
+    let faulty = Arc::new(Faulty::new(memory()));
+    let log = Log::open_unreplicated(DIR, OpenOptions::new(faulty.clone())).unwrap();
+    let (sender, woken) = crossbeam_channel::unbounded();
+    let waker = Waker::from(Arc::new(Signal(sender)));
+    let mut waiting = pin!(log.records(Offset::ZERO, Isolation::Committed).unwrap().readable());
+    assert!(waiting.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+
+    log.append_record(None, Some(b"value")).unwrap();
+    faulty.inject(Fault::on(Call::Flush).always());
+    log.sync().unwrap_err();
+
+    woken.recv().unwrap();
+    let result = waiting.poll(&mut Context::from_waker(&waker));
+    assert!(matches!(result, Poll::Ready(Err(Error::Fenced { .. }))), "{result:?}");
 }

@@ -29,6 +29,7 @@ mod many_topics;
 mod messages;
 mod modes;
 mod moves;
+mod neighbours;
 mod own_process;
 mod process_limits;
 mod producers;

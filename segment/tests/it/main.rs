@@ -2,6 +2,7 @@
 
 mod aborted;
 mod append;
+mod copy_over;
 mod damage;
 mod file;
 mod index_files;

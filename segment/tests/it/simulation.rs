@@ -7,9 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kseg_format::{Batch, Offset};
 use kseg_io_backends::internal::env::{RwLock, on_threads, random};
-use kseg_io_backends::{Backend, Loss};
+use kseg_io_backends::{Backend, Loss, PowerLoss};
 use kseg_segment::{Error, Result, RollingLog, SegmentConfig};
 
+use crate::copy_over::copied_over;
 use crate::machine::{Machine, below, for_each_seed};
 use crate::rolling::files;
 use crate::support::{DIR, config, sized};
@@ -27,6 +28,14 @@ struct Driver {
     /// The offsets below which records are known to be deleted, and may be deleted.
     start_min: i64,
     start_max: i64,
+    /// The disk at an earlier moment.
+    earlier: Option<Moment>,
+}
+
+/// A copy of the disk.
+struct Moment {
+    disk: PowerLoss,
+    is_closed: bool,
 }
 
 impl Driver {
@@ -104,6 +113,23 @@ impl Driver {
         }
     }
 
+    /// Copies a closed log over the folder of an earlier or a later moment.
+    fn check_copies(&mut self, machine: &Machine, is_closed: bool) {
+        let now = Moment { disk: machine.disk_after(Loss::Nothing), is_closed };
+
+        if let Some(earlier) = &self.earlier {
+            for (top, below) in [(earlier, &now), (&now, earlier)] {
+                if top.is_closed {
+                    check_copy(&top.disk, &below.disk);
+                }
+            }
+        }
+
+        if self.earlier.is_none() || below(2) == 0 {
+            self.earlier = Some(now);
+        }
+    }
+
     /// Returns an offset in or near the log.
     fn any_offset(&self) -> i64 {
         self.start_min - 2 + below((self.end - self.start_min + 5) as u64) as i64
@@ -135,6 +161,7 @@ impl Driver {
             3 => {
                 self.log.take().unwrap().close()?;
                 self.durable = self.end;
+                self.check_copies(machine, true);
             }
             4..=6 => {
                 log.flush()?;
@@ -194,6 +221,24 @@ impl Driver {
     }
 }
 
+/// Checks that the `closed` log has the same batches after a copy over `below`, also at the second open.
+fn check_copy(closed: &PowerLoss, below: &PowerLoss) {
+    let dir = Path::new(DIR);
+    let contents = |disk: &Arc<PowerLoss>| {
+        let log = RollingLog::open(disk.clone(), dir, config(300, 240), 5000).expect("the closed log opens");
+        let offsets = log.offsets().start.get()..log.offsets().end.get();
+        let batches = Vec::from_iter(offsets.clone().map(|offset| log.read(Offset::new(offset)).unwrap()));
+        (offsets, batches)
+    };
+    let expected = contents(&Arc::new(closed.after(Loss::Nothing)));
+
+    let mixed = copied_over(closed, below, dir);
+    for _ in 0..2 {
+        let found = contents(&mixed);
+        assert!(found == expected, "a copy of {:?} over another moment has {:?}", expected.0, found.0);
+    }
+}
+
 /// Removes, shortens or overwrites one file, or removes a whole segment. Returns a description.
 fn damage_a_file(disk: &dyn Backend) -> Option<String> {
     let mut all = files(disk);
@@ -237,6 +282,7 @@ fn no_order_of_calls_loses_or_revives_a_record() {
 
             let mut driver = driver.write();
             (0..4).for_each(|_| driver.check_damage(&machine));
+            driver.check_copies(&machine, false);
 
             machine = machine.rebooted();
             driver.log = None;

@@ -42,6 +42,7 @@ mod read_topic;
 mod real_files;
 mod real_store;
 mod repair;
+mod restores;
 mod resume;
 mod sample;
 mod scratch;

@@ -38,6 +38,8 @@ rare_paths! {
     OutsideRead "another process reads a partition",
     LiveCopy "a running store is copied",
     SecondCopy "a store is copied over an earlier copy",
+    RestoreOverStore "a closed store is copied over a later state",
+    Mirror "a closed store is copied over an earlier state",
     Damage "a file is damaged",
     DamagedInnerFrame "the journal of a crashed store is damaged before its last frame",
     LostJournal "both files of the journal are removed after a crash",

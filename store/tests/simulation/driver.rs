@@ -18,6 +18,7 @@ use crate::campaign::panic_message;
 use crate::coverage::RarePath;
 use crate::damage::Target;
 use crate::excuses::Excuse;
+use crate::moments::Moment;
 use crate::plan::{Action, Choose, DAY, HOUR, Operator, Plan, Step, Stop, Trouble};
 use crate::reads::view_store;
 use crate::run::{Checked, Outcome, ROOT, Rule, Run, Shared, Violation};
@@ -38,6 +39,7 @@ pub(crate) struct Driver {
     is_closed: bool,
     /// The number of times in a row that damage has kept the store from opening.
     refusals: u32,
+    earlier: Option<Moment>,
 }
 
 /// Runs a plan in a new simulation.
@@ -47,7 +49,8 @@ pub(crate) fn execute(plan: &Plan) -> Outcome {
     let main = move || {
         let run = Run::new(&own_plan, own_outcome);
         let rng = Rng::with_seed(own_plan.seed);
-        Driver { run, rng, steps: own_plan.steps.into(), is_closed: true, refusals: 0 }.run_plan();
+        Driver { run, rng, steps: own_plan.steps.into(), is_closed: true, refusals: 0, earlier: None }
+            .run_plan();
     };
     let result = catch_unwind(AssertUnwindSafe(|| simulation::run(plan.seed, main)));
 
@@ -393,6 +396,7 @@ impl Driver {
             run.oracle.get().note_clean_shutdown();
             run.repeat_copy(&mut self.rng);
         }
+        run.mix_moments(&mut self.earlier, self.is_closed, &mut self.rng);
     }
 }
 

@@ -65,7 +65,7 @@ impl From<Violation> for Complaint {
 }
 
 /// Returns the options for opening a copy, in which no maintenance runs.
-fn builder(backend: Arc<dyn Backend>) -> StoreBuilder {
+pub(crate) fn builder(backend: Arc<dyn Backend>) -> StoreBuilder {
     Store::builder().custom_backend(backend).maintenance_interval(10_000 * DAY)
 }
 

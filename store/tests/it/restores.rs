@@ -1,0 +1,217 @@
+//! A closed state that `cp` has copied over the files of another moment.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use kseg_repair::{Severity, Verifier};
+use kseg_store::{Partition, Record, Store, TopicConfig};
+use tempfile::TempDir;
+
+use crate::real_store::{open, open_read_only};
+
+/// The offsets and the values of each partition.
+type Contents = BTreeMap<String, (Range<u64>, Vec<Vec<u8>>)>;
+
+/// What a program does between two moments.
+type Change = fn(&Store);
+
+const CHANGES: [(&str, Change); 6] = [
+    ("a deletion", |store| orders(store).delete_before(30).unwrap()),
+    ("new segments", |store| {
+        fill(&orders(store), 40);
+        orders(store).delete_before(55).unwrap();
+    }),
+    ("the first positions", |store| {
+        orders(store).save_position("billing", 20).unwrap();
+    }),
+    ("a new topic", |store| fill(&store.topic("later").unwrap().partition(0).unwrap(), 3)),
+    ("the first records", |store| fill(&store.topic("orders").unwrap().partition(1).unwrap(), 40)),
+    ("a topic of the same name", |store| {
+        store.delete_topic("orders").unwrap();
+        fill(&orders(store), 45);
+    }),
+];
+
+/// The paths of one trial.
+struct Trial {
+    dir: TempDir,
+}
+
+impl Trial {
+    /// Creates `data`, with `idle` partitions besides those in use.
+    fn new(idle: u32) -> (Trial, Store) {
+        let trial = Trial { dir: tempfile::tempdir().unwrap() };
+        let store = open(trial.path("data")).unwrap();
+
+        store.topic_with("idle", TopicConfig::new().partitions(idle)).unwrap();
+        fill(&orders(&store), 30);
+        orders(&store).delete_before(2).unwrap();
+        (trial, store)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn copy(&self, flag: &str, from: &str, to: &str) {
+        let status = Command::new("cp").arg(flag).arg(self.path(from).join(".")).arg(self.path(to)).status();
+        assert!(status.unwrap().success());
+    }
+
+    /// Checks that a reader and two writers find the contents of `source` in `target`.
+    fn check(&self, source: &str, target: &str, case: &str) {
+        let (expected, target) = (read_only(&self.path(source)), self.path(target));
+        assert_eq!(read_only(&target), expected, "a reader after {case}");
+        self.copy("-a", source, "alone");
+        let positions = orders(&open(self.path("alone")).unwrap()).positions().unwrap();
+        fs::remove_dir_all(self.path("alone")).unwrap();
+
+        for _ in 0..2 {
+            let store = open(&target).unwrap_or_else(|error| panic!("{case}: {error}"));
+            assert_eq!(contents(&store), expected, "{case}");
+            assert_eq!(orders(&store).positions().unwrap(), positions, "{case}");
+            store.close().unwrap();
+        }
+
+        let report = Verifier::new(&*crate::real_files::backend()).directory(&target).unwrap();
+        let errors = Vec::from_iter(report.findings.iter().filter(|found| found.severity == Severity::Error));
+        assert!(errors.is_empty(), "{case}: {errors:?}");
+    }
+}
+
+fn orders(store: &Store) -> Partition {
+    let config = TopicConfig::new().partitions(2).segment_bytes(1 << 20);
+    store.topic_with("orders", config).unwrap().partition(0).unwrap()
+}
+
+/// Appends records of which about twenty fill a segment.
+fn fill(partition: &Partition, count: u8) {
+    for _ in 0..count {
+        let value = vec![count ^ partition.end_offset() as u8; 50_000];
+        partition.append(Record::new(value)).unwrap().wait().unwrap();
+    }
+}
+
+/// Keeps the messages of failed assertions short.
+fn summary(value: Option<&[u8]>) -> Vec<u8> {
+    value.unwrap()[..1].to_vec()
+}
+
+fn contents(store: &Store) -> Contents {
+    let mut found = Contents::new();
+    for name in store.topics() {
+        for (index, partition) in store.topic(&name).unwrap().partitions().iter().enumerate() {
+            let values = partition.read_all().unwrap().map(|record| summary(record.unwrap().value()));
+            let offsets = partition.start_offset()..partition.end_offset();
+            found.insert(format!("{name}-{index}"), (offsets, values.collect()));
+        }
+    }
+    found
+}
+
+fn read_only(path: &Path) -> Contents {
+    let store = open_read_only(path).unwrap();
+    let mut found = Contents::new();
+    for name in store.topics().unwrap() {
+        for (index, partition) in store.topic(&name).unwrap().partitions().iter().enumerate() {
+            let values = partition.read_all().unwrap().map(|record| summary(record.unwrap().value()));
+            let offsets = partition.start_offset().unwrap()..partition.end_offset().unwrap();
+            found.insert(format!("{name}-{index}"), (offsets, values.collect()));
+        }
+    }
+    found
+}
+
+/// Copies a backup and a closed store over later states, and the last state over the earlier ones.
+fn check_all_orders(flag: &str, idle: u32, changes: &[(&str, Change)]) {
+    for (what, change) in changes {
+        let (trial, store) = Trial::new(idle);
+        store.backup(trial.path("backup")).unwrap();
+        store.close().unwrap();
+        trial.copy("-a", "data", "earlier");
+
+        let store = open(trial.path("data")).unwrap();
+        change(&store);
+        store.flush_to_segments().unwrap();
+        trial.copy("-a", "data", "killed");
+        store.close().unwrap();
+
+        let pairs = [("backup", "data"), ("backup", "killed"), ("earlier", "data"), ("earlier", "killed")];
+        for (top, below) in pairs.into_iter().chain([("data", "earlier"), ("data", "backup")]) {
+            trial.copy("-a", below, "mixed");
+            trial.copy(flag, top, "mixed");
+            trial.check(top, "mixed", &format!("{what}, and cp {flag} of {top} over {below}"));
+            fs::remove_dir_all(trial.path("mixed")).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_copy_with_its_times_replaces_another_moment() {
+    check_all_orders("-a", 1, &CHANGES);
+}
+
+#[test]
+fn a_copy_without_its_times_replaces_another_moment() {
+    check_all_orders("-r", 1, &CHANGES);
+}
+
+#[test]
+fn a_copy_replaces_another_moment_of_a_large_store() {
+    check_all_orders("-r", 64, &CHANGES[1..2]);
+}
+
+#[test]
+fn a_restore_reports_what_it_sets_aside_and_keeps_the_backup() {
+    let (trial, store) = Trial::new(1);
+    store.backup(trial.path("backup")).unwrap();
+    let expected = contents(&store);
+    orders(&store).delete_before(30).unwrap();
+    store.close().unwrap();
+
+    trial.copy("-a", "backup", "data");
+    let store = open(trial.path("data")).unwrap();
+    let report = store.recovery().to_string();
+    assert!(report.contains("orders-0") && report.contains("set aside"), "{report}");
+
+    store.backup(trial.path("backup")).unwrap();
+    assert_eq!(read_only(&trial.path("backup")), expected);
+}
+
+#[test]
+fn an_older_log_start_revives_no_record() {
+    let (trial, store) = Trial::new(1);
+    store.close().unwrap();
+    let older = fs::read(trial.path("data/orders-0/kseg-log-start")).unwrap();
+
+    let store = open(trial.path("data")).unwrap();
+    orders(&store).delete_before(9).unwrap();
+    store.close().unwrap();
+    trial.copy("-a", "data", "closed");
+    let store = open(trial.path("data")).unwrap();
+    fill(&orders(&store), 1);
+    trial.copy("-a", "data", "killed");
+    store.close().unwrap();
+
+    for (name, end) in [("closed", 30), ("killed", 31)] {
+        fs::write(trial.path(name).join("orders-0/kseg-log-start"), &older).unwrap();
+        assert_eq!(read_only(&trial.path(name))["orders-0"].0, 9..end, "a reader of {name}");
+        assert_eq!(contents(&open(trial.path(name)).unwrap())["orders-0"].0, 9..end, "{name}");
+    }
+}
+
+#[test]
+fn a_removed_lock_file_admits_no_second_store() {
+    let (trial, store) = Trial::new(1);
+    fs::remove_file(trial.path("data/.lock")).unwrap();
+
+    let error = open(trial.path("data")).unwrap_err();
+    assert!(matches!(error, kseg_store::Error::Locked { .. }), "{error}");
+    assert!(!error.to_string().contains(".lock"), "{error}");
+
+    store.close().unwrap();
+    assert_eq!(orders(&open(trial.path("data")).unwrap()).end_offset(), 30);
+}

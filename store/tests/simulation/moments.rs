@@ -1,0 +1,105 @@
+//! Copies a closed store over the files of an earlier or a later moment, as a restore or a mirror does.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use fastrand::Rng;
+use kseg_io_backends::internal::env::simulation;
+use kseg_io_backends::{Loss, PowerLoss};
+use kseg_store::{Error, StoredRecord};
+
+use crate::copy_over::copied_over;
+use crate::coverage::RarePath;
+use crate::plan::Choose;
+use crate::run::{Checked, ROOT, Rule, Run, require};
+use crate::tools::builder;
+
+/// The disk after the end of a process.
+pub(crate) struct Moment {
+    disk: PowerLoss,
+    is_closed: bool,
+}
+
+/// The settings and the partitions of each topic.
+type Contents = BTreeMap<String, (BTreeMap<String, String>, Vec<PartitionContents>)>;
+
+#[derive(PartialEq)]
+struct PartitionContents {
+    offsets: Range<u64>,
+    records: Vec<StoredRecord>,
+    positions: BTreeMap<String, u64>,
+}
+
+impl Run {
+    /// Mixes the present files with those of the `earlier` moment in both orders, and may replace that moment.
+    pub(crate) fn mix_moments(&self, earlier: &mut Option<Moment>, is_closed: bool, rng: &mut Rng) {
+        if self.is_damaged() || self.has_failed() || !rng.one_in(3) {
+            return;
+        }
+        let now = Moment { disk: self.disk().after(Loss::Nothing), is_closed };
+
+        if let Some(earlier) = earlier {
+            let orders = [(&*earlier, &now, RarePath::RestoreOverStore), (&now, &*earlier, RarePath::Mirror)];
+            for (top, below, path) in orders.into_iter().filter(|(top, ..)| top.is_closed) {
+                self.note(format_args!("check {path:?}"));
+                self.reach(path);
+                if let Err(found) = check_copy(&top.disk, &below.disk) {
+                    self.fail(found.rule, format_args!("{path:?}: {}", found.message));
+                }
+            }
+        }
+
+        if earlier.is_none() || rng.bool() {
+            *earlier = Some(now);
+        }
+    }
+}
+
+/// Checks that the `closed` store has the same contents after a copy over `below`, also at the second open.
+fn check_copy(closed: &PowerLoss, below: &PowerLoss) -> Checked {
+    let expected = match contents(&Arc::new(closed.after(Loss::Nothing))) {
+        Ok(contents) => contents,
+        Err(error) => return Rule::Opens.broken(format_args!("the closed store: {error}")),
+    };
+
+    let mixed = copied_over(closed, below, Path::new(ROOT));
+    for _ in 0..2 {
+        let found = match contents(&mixed) {
+            Ok(contents) => contents,
+            Err(error) => return Rule::Opens.broken(error),
+        };
+        require!(Records, found == expected, "{} instead of {}", describe(&found), describe(&expected));
+    }
+    Ok(())
+}
+
+fn contents(disk: &Arc<PowerLoss>) -> Result<Contents, Error> {
+    simulation::process(simulation::DESCRIPTOR_LIMIT, || {
+        let store = builder(disk.clone()).open(ROOT)?;
+        let mut found = Contents::new();
+
+        for name in store.topics() {
+            let topic = store.topic(&name)?;
+            let mut partitions = Vec::new();
+            for partition in topic.partitions() {
+                let records = partition.read_all()?.collect::<Result<_, _>>()?;
+                let offsets = partition.start_offset()..partition.end_offset();
+                partitions.push(PartitionContents { offsets, records, positions: partition.positions()? });
+            }
+            found.insert(name, (topic.kafka_config(), partitions));
+        }
+        store.close().map(|()| found)
+    })
+}
+
+fn describe(contents: &Contents) -> String {
+    let mut parts = Vec::new();
+    for (name, (_, partitions)) in contents {
+        for (index, PartitionContents { offsets, records, positions }) in partitions.iter().enumerate() {
+            parts.push(format!("{name}-{index}: {} in {offsets:?} at {positions:?}", records.len()));
+        }
+    }
+    format!("[{}]", parts.join(", "))
+}
