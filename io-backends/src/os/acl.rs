@@ -1,4 +1,5 @@
 //! The access that a file's mode and POSIX ACL grant. `acl(5)` describes the rules.
+#![allow(clippy::little_endian_bytes, reason = "the kernel stores an ACL in this order")]
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;

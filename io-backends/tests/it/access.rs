@@ -1,5 +1,6 @@
 //! The access to a copy, with POSIX ACLs on its source or its own folder.
 #![cfg(target_os = "linux")]
+#![allow(clippy::little_endian_bytes, reason = "the kernel stores an ACL in this order")]
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
