@@ -166,7 +166,7 @@ pub(crate) struct DirInner {
     /// Partitions whose folder may be partly removed.
     unfinished_removals: Mutex<BTreeSet<TopicPartition>>,
     /// The names of the deletion markers that the open has found.
-    found_deletions: Vec<String>,
+    pub(crate) found_deletions: Vec<String>,
     /// The topics whose deletion has failed, with the paths of their markers.
     unfinished_deletions: Mutex<BTreeMap<String, PathBuf>>,
     /// Released once this has been shut down or dropped, and every log in it closed or dropped.

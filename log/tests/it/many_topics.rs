@@ -7,6 +7,7 @@ use std::sync::Arc;
 use kseg_format::Uuid;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, MemoryBackend, Metered, PowerLoss};
 use kseg_log::config::{ConfigResolver, ConfigSources};
+use kseg_log::internal::inspect::DirSnapshot;
 use kseg_log::internal::store::read_config_file;
 use kseg_log::{Error, LogConfig, LogDir, LogDirOptions, Result, TopicPartition};
 
@@ -51,10 +52,14 @@ fn with_replicas(backend: Arc<dyn Backend>, count: u64) -> LogDir {
 /// Returns the size limit of each partition that has a folder, after checking that none looks like a broker's.
 fn limits(backend: &dyn Backend) -> BTreeMap<String, i64> {
     let resolver = ConfigResolver::read(backend, Path::new(DATA), &ConfigSources::default()).unwrap();
+    let snapshot = DirSnapshot::load(backend, Path::new(DATA)).unwrap();
     let mut limits = BTreeMap::new();
     for entry in backend.names().list_names(Path::new(DATA)).unwrap() {
         let Some(topic) = entry.name.to_str().unwrap().strip_suffix("-0") else { continue };
         assert!(!resolver.is_broker_topic(topic), "{topic}");
+        if snapshot.is_being_deleted(topic) {
+            continue;
+        }
 
         let config = resolver.partition(&TopicPartition::new(topic, 0));
         limits.insert(topic.to_owned(), config.effective().retention_bytes);

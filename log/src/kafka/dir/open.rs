@@ -66,7 +66,7 @@ use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::dir_shared::settings::{DirSettings, Phase};
 use crate::kafka::topic_name::DirKind;
-use crate::own_files::{CONFIG, deletion_marker};
+use crate::own_files::CONFIG;
 use crate::runtime::active_calls::ActiveCalls;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::removals::Removals;
@@ -172,6 +172,7 @@ impl LogDir {
             names.sync_ancestors(path)?;
             kseg_segment::internal::finish_evictions(&*options.backend, path)?;
         }
+        let found_deletions = topic_deletion::markers(snapshot.entries()?);
         let (checkpoints, marks) = Checkpoints::read(names, path, marker.is_some())?;
 
         let store = hooks::StoreFiles::read(&*options.backend, path, snapshot, opening)?;
@@ -218,7 +219,7 @@ impl LogDir {
             options,
             duplicates: Mutex::new(BTreeMap::new()),
             unfinished_removals: Mutex::new(unfinished_removals),
-            found_deletions: Vec::new(),
+            found_deletions,
             unfinished_deletions: Mutex::new(BTreeMap::new()),
             lock: Mutex::new(Some(Arc::new(lock))),
             checkpoints: Mutex::new(checkpoints),
@@ -332,9 +333,6 @@ impl LockedDir {
         }
         dir.unknown = unknown_names(&entries);
         dir.unknown.extend(dir.standalone.hidden_partitions().map(|partition| partition.to_string()));
-        let files = entries.iter().filter_map(|entry| entry.name.to_str());
-        dir.found_deletions =
-            files.filter(|file| deletion_marker::is_marker(file)).map(str::to_owned).collect();
         let folders = dir.canonical_folders(&entries);
         drop(entries);
         dir.found_futures = folders.iter().any(|(.., kind)| *kind == DirKind::Future);

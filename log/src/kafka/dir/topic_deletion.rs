@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_io_backends::Verdict;
+use kseg_io_backends::{Entry, Verdict};
 
 use super::DirInner;
 use crate::embedded::hooks;
@@ -64,6 +64,12 @@ fn delete_with_markers(dirs: &[&Arc<DirInner>], markers: &[Option<PathBuf>], nam
         dir.track_health(removed.map_err(Error::from))?;
     }
     Ok(())
+}
+
+/// Returns the names of the markers among the `entries` of a data directory.
+pub(super) fn markers(entries: &[Entry]) -> Vec<String> {
+    let files = entries.iter().filter_map(|entry| entry.name.to_str());
+    files.filter(|file| deletion_marker::is_marker(file)).map(str::to_owned).collect()
 }
 
 /// Finishes the interrupted deletions in `dirs`, which have just been opened. The other topics stay usable if one fails.

@@ -6,6 +6,7 @@ use kseg_format::TopicPartition;
 
 use crate::error::{Error, Result};
 use crate::kafka::dir::LockedDir;
+use crate::own_files::deletion_marker;
 
 /// Fails if one of `dirs` has no topics, and the others list a partition that none of them has.
 pub(super) fn check(dirs: &[&LockedDir]) -> Result<()> {
@@ -14,6 +15,11 @@ pub(super) fn check(dirs: &[&LockedDir]) -> Result<()> {
     let mut counts = BTreeMap::new();
     for dir in dirs {
         for (name, topic) in &dir.config().lock().topics.0 {
+            // An interrupted deletion may have emptied a directory.
+            if dir.0.found_deletions.contains(&deletion_marker::name(name, topic.id)) {
+                continue;
+            }
+
             let count = counts.entry(name.clone()).or_insert(0);
             *count = topic.partitions.max(*count);
         }
