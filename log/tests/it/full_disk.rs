@@ -721,6 +721,44 @@ fn records_that_wait_for_space_are_part_of_their_log() {
 }
 
 #[test]
+fn a_disk_that_fills_during_a_replay_hides_no_committed_record() {
+    let open = |disk: &Arc<PowerLoss>| -> Result<_> {
+        let dir = LogDir::open_unreplicated("/data", LogDirOptions::new(disk.clone()))?;
+        if dir.topic("orders")?.is_none() {
+            dir.create_topic("orders", 1, [])?;
+        }
+        let log = dir.get_or_create(&TopicPartition::new("orders", 0), None)?;
+        Ok((dir, log))
+    };
+
+    for spec in ["default", "uring"] {
+        let before = Arc::new(PowerLoss::imitating(spec.parse().unwrap(), 1));
+        let (dir, log) = open(&before).unwrap();
+        for _ in 0..20 {
+            log.append_record(None, Some(&[7; 1000])).unwrap();
+            dir.commit(&[&log]).remove(0).unwrap();
+        }
+
+        let mut opens = 0;
+        for (loss, calls) in
+            [Loss::Everything, Loss::Bytes].into_iter().flat_map(|loss| (0..40).map(move |n| (loss, n)))
+        {
+            let disk = Arc::new(before.after(loss));
+            disk.fill_at(disk.calls() + calls);
+            let (_dir, log) = match open(&disk) {
+                Err(error) if is_disk_full(&error) => continue,
+                opened => opened.unwrap(),
+            };
+
+            let count = log.records(Offset::ZERO, Isolation::Committed).unwrap().map(Result::unwrap).count();
+            assert_eq!((log.log_end_offset().get(), count), (20, 20), "{spec}, {loss:?}, {calls} calls");
+            opens += 1;
+        }
+        assert!(opens > 40, "{spec}: only {opens} of 80 opens have succeeded");
+    }
+}
+
+#[test]
 fn a_deletion_of_waiting_records_gives_them_the_earlier_space() {
     let deletions: [fn(&Log) -> Result<Offset>; 2] = [
         |log| log.delete_records_before(None),
