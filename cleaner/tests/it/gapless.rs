@@ -10,6 +10,7 @@ use kseg_format::{
     RecordBatchBuilder, Sequence, Timestamp,
 };
 use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_log::read::ReadEvent;
 use kseg_log::{
     Error, Isolation, Log, LogConfig, LogDir, LogDirOptions, OpenOptions, Result, TopicPartition,
 };
@@ -208,6 +209,29 @@ fn existing_segments_without_records_join_the_next_one() {
 
     assert_eq!(bases_after_compaction(&log), [0]);
     assert_eq!(offsets(&log, 0), [4]);
+}
+
+#[test]
+fn a_reader_of_the_files_takes_no_widened_batch_for_a_truncation() {
+    // The last batch that the reader has seen is removed, or is the one that grows.
+    for seen in [2, 1] {
+        let disk = Arc::new(PowerLoss::new());
+        let log = open(&disk).unwrap();
+        let keys = ["kept", "replaced", "replaced"];
+        keys[..seen].iter().for_each(|key| put(&log, key));
+        log.sync().unwrap();
+        let mut reader = Log::open_read_only(Path::new(DIR), disk.clone()).unwrap();
+        while reader.next_event().unwrap().is_some() {}
+
+        keys[seen..].iter().for_each(|key| put(&log, key));
+        log.roll(None).unwrap();
+        compact(&log).unwrap();
+
+        while let Some(event) = reader.next_event().unwrap() {
+            assert!(matches!(event, ReadEvent::Batch { .. }), "after {seen} records: {event:?}");
+        }
+        assert_eq!(reader.position().get(), 3);
+    }
 }
 
 fn open_in_dir(disk: &Arc<PowerLoss>) -> Result<(LogDir, Arc<Log>)> {

@@ -147,5 +147,9 @@ fn is_compaction(old: &BatchHeader, new: &BatchHeader) -> bool {
     let rewritten = new.records_count() < old.records_count() || new.delete_horizon() != old.delete_horizon();
     // One empty batch stands for a run of removed ones.
     let is_emptied = new.records_count() == Some(0);
-    removed || is_emptied || (identity(new) == identity(old) && rewritten)
+    // Without replicas, a batch also takes the offsets of the removed ones after it.
+    let has_spare_offsets = new.records_count().is_some_and(|count| count <= new.last_offset_delta());
+    let is_wider = new.base_offset() < old.base_offset()
+        || (new.base_offset() == old.base_offset() && new.last_offset() > old.last_offset());
+    removed || is_emptied || (is_wider && has_spare_offsets) || (identity(new) == identity(old) && rewritten)
 }
