@@ -120,7 +120,7 @@ impl RollingLog {
         listing.check_owner(dir)?;
         finish_evictions(&*backend, dir)?;
         let found = checkpoint::read(names, dir)?;
-        let left_over = LeftOver::take(&mut listing, found.as_ref());
+        let left_over = LeftOver::take(&*backend, dir, &mut listing, found.as_ref())?;
         losses::check(&*backend, dir, &listing, found.as_ref())?;
         let set_aside = left_over.set_aside(&*backend, dir)?;
 
@@ -203,7 +203,7 @@ impl RollingLog {
     pub fn check(backend: &dyn Backend, dir: &Path) -> Result<()> {
         let mut listing = Listing::read(backend.names(), dir)?;
         let claim = checkpoint::read(backend.names(), dir)?;
-        LeftOver::take(&mut listing, claim.as_ref());
+        LeftOver::take(backend, dir, &mut listing, claim.as_ref())?;
         losses::check(backend, dir, &listing, claim.as_ref())
     }
 
@@ -215,11 +215,11 @@ impl RollingLog {
     pub fn left_over(backend: &dyn Backend, dir: &Path) -> Result<BTreeSet<Offset>> {
         let mut listing = Listing::read(backend.names(), dir)?;
         let claim = checkpoint::read(backend.names(), dir)?;
-        let LeftOver { deleted, later } = LeftOver::take(&mut listing, claim.as_ref());
-        Ok(&deleted | &later)
+        let LeftOver { deleted, unclaimed } = LeftOver::take(backend, dir, &mut listing, claim.as_ref())?;
+        Ok(&deleted | &unclaimed)
     }
 
-    /// Returns the `.cut` files with the segments that [`open`](Self::open) found after the end of a closed log.
+    /// Returns the `.cut` files with the segments of another moment that [`open`](Self::open) found, as after a copy over the folder.
     pub fn set_aside(&self) -> &[PathBuf] {
         &self.set_aside
     }

@@ -35,8 +35,6 @@ use crate::write_rules::WriteRules;
 #[derive(Debug)]
 pub struct Segment {
     pub(crate) base: Offset,
-    /// Whether this value has created the `.log` file.
-    pub(crate) is_new: bool,
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) config: SegmentConfig,
     pub(crate) log: Arc<LogFile>,
@@ -183,7 +181,6 @@ impl Segment {
             }),
             first_timestamp: FirstTimestamp::new(),
             is_prepared: AtomicBool::new(false),
-            is_new: new,
             truncations: AtomicU64::new(0),
             aborted_end: AtomicU64::new(0),
             txn_index: TxnIndex::new(suffix),

@@ -51,7 +51,7 @@ fn keys(log: &Log) -> Vec<String> {
 }
 
 fn checkpoint(disk: &Arc<dyn Backend>) -> String {
-    let bytes = disk.names().read(Path::new("/data/cleaner-offset-checkpoint"), 100).unwrap();
+    let bytes = disk.names().read(&Path::new(DIR).join("cleaner-offset-checkpoint"), 100).unwrap();
     String::from_utf8(bytes.unwrap()).unwrap()
 }
 

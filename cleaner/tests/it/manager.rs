@@ -69,6 +69,10 @@ impl Pool {
             scheduler: self.scheduler.clone(),
             ..OpenOptions::new(self.backend.clone())
         };
+        // This file makes `dir` a data directory.
+        self.backend.names().create_dir_all(Path::new(dir)).unwrap();
+        self.backend.open(&Path::new(dir).join("replication-offset-checkpoint"), OpenHow::Create).unwrap();
+
         let log = Arc::new(Log::open_replica(PathBuf::from(dir).join(folder), options).unwrap());
         self.manager.add(Path::new(dir), log.clone()).unwrap();
         log
@@ -231,7 +235,7 @@ fn managers_of_one_folder_keep_the_entries_of_each_other() {
 }
 
 #[test]
-fn managers_keep_the_entries_of_folders_with_plain_names() {
+fn a_standalone_log_has_its_entry_in_its_own_folder() {
     let mut first = Pool::new();
     let mut second = Pool::on(first.backend.clone(), ManagerOptions::default());
     fill(&first.log_in("/d0", "users", &[]), 4);
@@ -239,7 +243,9 @@ fn managers_keep_the_entries_of_folders_with_plain_names() {
 
     assert_eq!((first.cleaned(), second.cleaned()), (Some(0), Some(0)));
     assert_eq!((first.cleaned(), second.cleaned()), (None, None));
-    assert_eq!(first.text("/d0").lines().nth(1), Some("2"));
+    assert!(first.text("/d0/users").ends_with(" 4\n"));
+    assert!(first.text("/d0/orders").ends_with(" 3\n"));
+    assert_eq!(first.backend.names().stat(Path::new("/d0/cleaner-offset-checkpoint")).unwrap(), None);
 }
 
 #[test]

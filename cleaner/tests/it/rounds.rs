@@ -698,8 +698,7 @@ fn small_output_segments_share_one_swap() {
         let before = syncs.load(Ordering::SeqCst);
         let round = fixture.round(0, NOW).unwrap();
         assert_eq!((round.stats.segments_read, round.stats.segments_written), (4, 4));
-        // One more is for the checkpoint.
-        assert_eq!(syncs.load(Ordering::SeqCst) - before, 3 * swaps + 1, "{kept}");
+        assert_eq!(syncs.load(Ordering::SeqCst) - before, 3 * swaps, "{kept}");
         assert_eq!(fixture.data_keys().len() as i64, 4 * kept + 1);
     }
 }

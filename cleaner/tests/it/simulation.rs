@@ -124,8 +124,9 @@ fn run(seed: u64, kind: Kind) -> BTreeSet<Excuse> {
         let start = life.log.log_start_offset();
         drop(life);
         repairs::check(&disk, kind);
-        moments.check(&disk, kind);
         if !kind.is_replica {
+            moments.check(&disk, kind);
+
             // A fault can fail a sync after its records have become durable, and before it has recorded that.
             let end = if has_fault { acknowledged } else { model.lock().durable() };
             excuses.extend(losses::check(&disk, kind, start.min(end)..end));

@@ -63,6 +63,7 @@ fn a_close_reports_the_buffered_records_of_a_writer() {
 #[test]
 fn files_with_a_date_as_their_name_are_left_alone() {
     let disk = memory();
+    open_in_dir(&disk).0.shutdown().unwrap();
     append(&open(&disk)).unwrap();
     let text = "12:00:00 the nightly job has started\n".repeat(10);
     let paths =

@@ -52,7 +52,7 @@ fn a_log_opens_in_the_current_directory() {
     std::env::set_current_dir(dir.path().join("wal")).unwrap();
     let log = Log::open(".").unwrap();
     assert_eq!(count(&log), 10);
-    assert!(matches!(Log::open("../wal"), Err(Error::Locked { .. })));
+    assert!(matches!(Log::open("../wal"), Err(Error::AlreadyOpen { .. })));
 }
 
 #[test]

@@ -458,6 +458,7 @@ fn recovery_syncs_one_snapshot_and_keeps_the_epoch_file() {
         Draft::new(1).of(7, 0, n).lead(&log).expect("an append");
     }
     log.close().expect("closed");
+    remove(&bench, "kseg-state");
     for active_is_empty in [false, true] {
         for at in snapshots(&bench) {
             remove(&bench, &name(at, "snapshot"));

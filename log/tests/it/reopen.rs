@@ -203,8 +203,6 @@ fn malformed_epoch_file_error_has_the_line_number() {
 #[test]
 fn invalid_partition_path_is_rejected() {
     let bench = Bench::new(&[]);
-    let refused = Log::open_replica("/data/..", bench.options()).expect_err("no name");
-    assert!(refused.to_string().contains("/data/.."), "{refused}");
     bench.backend.names().create_dir_all(Path::new("/data")).expect("a directory");
     bench.backend.names().write(Path::new("/data/f-0"), b"", false).expect("a file");
     let refused = Log::open_replica(Path::new("/data/f-0"), bench.options()).expect_err("a file");

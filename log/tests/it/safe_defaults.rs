@@ -92,9 +92,9 @@ fn recovery_only_reads_what_a_crash_may_have_damaged() {
 }
 
 #[test]
-fn the_log_start_offset_survives_power_loss_and_adoption() {
+fn the_log_start_offset_survives_power_loss_and_a_change_of_owner() {
     let disk = Arc::new(PowerLoss::new());
-    let log = open(&on(disk.clone()));
+    let log = open(&on(disk.clone()).in_data_dir());
     (0..10).for_each(|_| _ = lead(&log, 1, 1, 100));
     log.flush(false).unwrap();
     log.advance_high_watermark(Offset::new(10));
@@ -210,7 +210,7 @@ fn a_second_process_cannot_open_the_log() {
             child.arg("a_second_process_cannot_open_the_log").env(CHILD, data.path()).output().unwrap();
         assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
     };
-    let bench = Bench::below(data.path(), backend, &[]);
+    let bench = Bench::below(data.path(), backend, &[]).in_data_dir();
     let log = open(&bench);
     Log::open_replica(data.path().join("sibling-0"), bench.options()).unwrap().close().unwrap();
     assert_excluded();

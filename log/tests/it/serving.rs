@@ -64,7 +64,7 @@ fn each_rejected_batch_has_a_protocol_code() {
 fn decompression_stops_at_the_limit_of_the_log_or_its_directory() {
     for compression in ["producer", "uncompressed", "lz4"] {
         for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
-            let bench = Bench::new(&[("compression.type", compression)]);
+            let bench = Bench::new(&[("compression.type", compression)]).in_data_dir();
             let batch = |size| Draft::new(1).value(size).codec(codec).bytes();
             assert_eq!(produce(&bench.open(), batch(20_000)), 0);
 

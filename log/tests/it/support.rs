@@ -42,6 +42,14 @@ impl Bench {
         Bench { dir: above.join("t-0"), ..Bench::on(backend, pairs) }
     }
 
+    /// Creates the log as a partition of a data directory, so that both a `Log` and a `LogDir` can open it.
+    pub(crate) fn in_data_dir(self) -> Bench {
+        let dir = kseg_log::LogDir::open_replica(self.dir.parent().unwrap(), options(&self)).unwrap();
+        dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap();
+        dir.shutdown().unwrap();
+        self
+    }
+
     pub(crate) fn options(&self) -> OpenOptions {
         OpenOptions {
             config: self.config.clone(),

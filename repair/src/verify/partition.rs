@@ -123,7 +123,7 @@ impl<'a> Partition<'a> {
         };
         partition.epochs.take_if(|epochs| epochs.is_empty() && is_rolling_log(backend, dir));
         let has_rolling_checkpoint = entries.iter().any(|entry| entry.name == ROLLING_CHECKPOINT);
-        if entries.iter().any(|entry| entry.name == CLEANER_OFFSETS) {
+        if entries.iter().any(|entry| entry.name == CLEANER_OFFSETS || entry.name == STATE) {
             partition.own_cleaned_end = own_cleaned_end(backend, dir).ok().flatten().map(Offset::get);
         }
         let has_settings = entries.iter().any(|entry| entry.name == SETTINGS);

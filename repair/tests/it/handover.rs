@@ -67,6 +67,15 @@ impl Opened {
     }
 }
 
+/// Returns a disk on which `owner` can create the log so that all others open it. A directory leaves a standalone log alone.
+fn disk_for(owner: Owner) -> Arc<PowerLoss> {
+    let disk = Arc::new(PowerLoss::new());
+    if matches!(owner, Owner::Log) {
+        Opened::by(Owner::Dir, &disk).unwrap().close();
+    }
+    disk
+}
+
 fn count(owner: Owner, disk: &Arc<PowerLoss>) -> Result<usize> {
     let opened = Opened::by(owner, disk)?;
     let records = opened.log.records(opened.log.log_start_offset(), Isolation::LogEnd)?;
@@ -101,7 +110,7 @@ fn each_owner_notices_what_the_previous_one_has_lost() {
     for (writer, is_killed) in
         [Owner::Log, Owner::Dir, Owner::Tool].map(|owner| [(owner, true), (owner, false)]).concat()
     {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = disk_for(writer);
         let opened = Opened::by(writer, &disk).unwrap();
         opened.fill();
         let killed = disk.after(Loss::Nothing);
@@ -127,7 +136,7 @@ fn each_owner_notices_what_the_previous_one_has_lost() {
 #[test]
 fn a_truncation_by_the_next_owner_is_no_loss() {
     for (first, second) in OWNERS.map(|first| OWNERS.map(|second| (first, second))).concat() {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = disk_for(first);
         let opened = Opened::by(first, &disk).unwrap();
         opened.fill();
         opened.close();

@@ -42,10 +42,14 @@ fn size_limit_alone_deletes_nothing_by_age() {
 }
 
 #[test]
-fn log_without_settings_has_no_file_for_them() {
+fn a_closed_log_has_a_file_even_without_settings() {
     let bench = Bench::new(&[]);
     assert_eq!(remembered(&bench).retention_ms, -1);
-    assert_eq!(bench.size_of(SETTINGS), None);
+    let without_settings = contents(&bench, SETTINGS);
+
+    visit(&bench, config(&[("retention.ms", "5")]));
+    overwrite(&bench, SETTINGS, &without_settings);
+    assert_eq!(remembered(&bench).retention_ms, -1);
 }
 
 #[test]
@@ -100,7 +104,7 @@ fn full_disk_postpones_the_save_and_leaves_no_replaced_limit() {
 
 #[test]
 fn directory_applies_the_settings_of_a_log_below_its_topics() {
-    let bench = Bench::new(&[]);
+    let bench = Bench::new(&[]).in_data_dir();
     visit(&bench, config(&[COMPACT, ("segment.ms", "5")]));
     let root = bench.dir.parent().unwrap();
 
@@ -119,7 +123,7 @@ fn directory_applies_the_settings_of_a_log_below_its_topics() {
 
 #[test]
 fn damaged_settings_are_an_error_until_a_repair() {
-    let bench = Bench::new(&[]);
+    let bench = Bench::new(&[]).in_data_dir();
     visit(&bench, config(&[("retention.ms", "9000")]));
     let damaged = String::from_utf8(contents(&bench, SETTINGS)).unwrap().replacen("9000", "1000", 1);
     overwrite(&bench, SETTINGS, damaged.as_bytes());

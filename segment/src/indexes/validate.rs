@@ -58,10 +58,10 @@ impl Segment {
         Ok(())
     }
 
-    /// Opens or creates `index`, and returns whether it existed. A new segment does not take over another program's file.
+    /// Opens or creates `index`, and returns whether it existed. An empty segment does not take over another program's file.
     fn open_own<K: Kind>(&self, index: &mut LazyIndex<K>, kind: FileKind) -> Result<bool> {
         let existed = index.open(self.config.index_size_max)?;
-        if !(existed && self.is_new && self.size() == 0) {
+        if !existed || self.size() > 0 {
             return Ok(existed);
         }
 

@@ -72,14 +72,7 @@ impl Files<'_> {
 
     /// Checks that the batch headers of a sealed segment have exactly `offsets`.
     fn check_sealed(&self, offsets: Range<Offset>, size: u64) -> Result<()> {
-        let file = open_file(self.backend, &self.path(offsets.start), OpenHow::Read)?;
-        let mut headers = Headers::new(&*file, 0, size);
-        let mut end = offsets.start;
-        while let Some((_, header)) = unless_corrupt(headers.next())?
-            && continues(&header, end)
-        {
-            end = header.next_offset();
-        }
+        let end = end_of(self.backend, self.dir, offsets.start, size)?;
 
         let next = self.path(offsets.end);
         if end > offsets.end || (end < offsets.end && self.is_foreign(offsets.end)?) {
@@ -151,6 +144,20 @@ impl Files<'_> {
         );
         Error::Lost { path, cause }
     }
+}
+
+/// Returns the offset after the consecutive batch headers of the segment at `base`.
+pub(super) fn end_of(backend: &dyn Backend, dir: &Path, base: Offset, size: u64) -> Result<Offset> {
+    let file = open_file(backend, &dir.join(file_name(base, FileKind::Log, Suffix::None)), OpenHow::Read)?;
+    let mut headers = Headers::new(&*file, 0, size);
+
+    let mut end = base;
+    while let Some((_, header)) = unless_corrupt(headers.next())?
+        && continues(&header, end)
+    {
+        end = header.next_offset();
+    }
+    Ok(end)
 }
 
 /// Returns whether a batch starts at `offset`. No checksum covers a base offset.

@@ -79,7 +79,13 @@ impl ClosedFolder {
         if state.complete_from.is_some() {
             (segments, is_contiguous) = without_merged(backend, folder, &segments)?;
         }
-        Ok(Some(ClosedFolder { claim: PartitionClaim::of_files(offsets, &segments), is_contiguous }))
+
+        // The swap of a broker may have removed a segment, which only a log without gaps would show.
+        let claim = match !is_contiguous && entries.iter().any(is_swap) {
+            true => PartitionClaim { offsets, segments: None },
+            false => PartitionClaim::of_files(offsets, &segments),
+        };
+        Ok(Some(ClosedFolder { claim, is_contiguous }))
     }
 }
 
@@ -200,7 +206,7 @@ fn take_unclaimed(claim: &PartitionClaim, entries: &mut Vec<Entry>) -> Vec<Entry
     };
     let is_unclaimed = |entry: &mut Entry| match base_of(entry) {
         Some(base) => sizes.get(&base).is_some_and(|&size| is_left_over(base, size)),
-        None => entry.name.as_encoded_bytes().ends_with(b".swap"),
+        None => is_swap(entry),
     };
     entries.extract_if(.., is_unclaimed).collect()
 }
@@ -278,6 +284,10 @@ fn is_intact_until(backend: &dyn Backend, file: &SegmentFile, end: Offset) -> Re
             _ => return Ok(reached == end),
         }
     }
+}
+
+fn is_swap(entry: &Entry) -> bool {
+    entry.name.as_encoded_bytes().ends_with(b".swap")
 }
 
 fn has(entries: &[Entry], name: &str) -> bool {

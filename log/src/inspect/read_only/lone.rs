@@ -11,9 +11,10 @@ use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
 use kseg_io_backends::{Backend, IoError};
 
 use crate::error::Result;
+use crate::error::class::is_permission_denied;
 use crate::files::dir_lock::LOCK;
 use crate::files::offset_checkpoint::OffsetCheckpoint;
-use crate::kafka::topic_name::{DirKind, parse_dir_name};
+use crate::kafka::topic_name::{DirKind, parse_dir_name, standalone_partition};
 use crate::own_files::{CONFIG, MANIFEST, ROLLING_CHECKPOINT, STATE, TOPICS};
 
 /// The files of which a data directory has at least one. A `Journaled` has a journal too, and many programs have a `.lock`.
@@ -81,10 +82,20 @@ pub(crate) fn named_path<'p>(backend: &dyn Backend, folder: &'p Path) -> Cow<'p,
     if is_same && reveals_more { real.into() } else { folder.into() }
 }
 
-/// Returns the offset up to which the standalone log in `folder` has been compacted, if the folder records it.
+/// Returns the offset up to which the standalone log in `folder` has been compacted.
 ///
-/// The file's only entry counts under any name, because the folder may have been renamed.
+/// The only entry of its own file counts under any name, because the folder may have been renamed. Up to release 0.2, the entry
+/// was in any parent.
 pub fn own_cleaned_end(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset>> {
-    let offsets = OffsetCheckpoint::new(folder.join(CLEANER_OFFSETS)).read(backend.names())?;
-    Ok(offsets.into_values().max())
+    let read = |dir: &Path| OffsetCheckpoint::new(dir.join(CLEANER_OFFSETS)).read(backend.names());
+    let own = read(folder)?.into_values().max();
+
+    let name = folder.file_name().unwrap_or_default();
+    let partition =
+        parse_dir_name(&name.to_string_lossy()).map_or_else(|_| standalone_partition(name), |named| named.0);
+    let in_parent = match read(parent_of(folder)) {
+        Err(error) if is_permission_denied(&error) => None,
+        offsets => offsets?.remove(&partition),
+    };
+    Ok(own.max(in_parent))
 }

@@ -11,6 +11,7 @@ use super::LogDir;
 use super::folders::is_known_name;
 use crate::error::Result;
 use crate::kafka::topic_name::{check_topic_name, parse_dir_name};
+use crate::own_files::STATE;
 
 /// The contents of a path, as classified by [`LogDir::inspect`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +61,15 @@ impl LogDir {
         {
             return Ok(DirContents::DataDir);
         }
+
+        // The parent of standalone logs has no file of its own.
+        let is_standalone = |entry: &Entry| {
+            entry.kind == Kind::Dir && matches!(names.stat(&path.join(&entry.name).join(STATE)), Ok(Some(_)))
+        };
+        if entries.iter().any(is_standalone) {
+            return Ok(DirContents::DataDir);
+        }
+
         // A new file system contains `lost+found`.
         let empty = entries.iter().all(|entry| entry.name == "lost+found");
         Ok(if empty { DirContents::Empty } else { DirContents::Other })

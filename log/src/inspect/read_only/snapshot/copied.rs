@@ -175,8 +175,9 @@ impl DirSnapshot {
         let manifest = &self.stored.manifest;
         let is_unfinished = |name: &&str| {
             let is_pending = name.starts_with(PENDING_PREFIX) && manifest.unresolved.is_empty();
-            let is_deletion = name.starts_with(deletion_marker::PREFIX)
-                && manifest.topics.keys().any(|topic| deletion_marker::marks(name, topic));
+            let mut topics = manifest.topics.keys().chain(manifest.partitions.keys().map(|one| &one.topic));
+            let is_deletion =
+                deletion_marker::is_marker(name) && topics.any(|topic| deletion_marker::marks(name, topic));
             (is_pending && !name.contains(".cut")) || is_deletion
         };
         let entries = self.files.entries().unwrap_or_default();

@@ -20,15 +20,13 @@ use std::ops::Range;
 use std::path::Path;
 
 use kseg_format::Offset;
-use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS};
+use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_io_backends::Backend;
 use kseg_segment::{FileKind, RollingLog};
 
 use super::{Loading, SegmentFile};
-use crate::error::class::is_permission_denied;
 use crate::error::{Error, Result};
-use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::inspect::read_only::lone::own_cleaned_end;
 use crate::own_files;
 
@@ -57,15 +55,7 @@ impl Loading<'_> {
     /// Returns the offset below which compaction may have removed records.
     pub(super) fn cleaned_end(&self) -> Result<Offset> {
         let log = self.log;
-        let own = own_cleaned_end(&*log.backend, &log.dir)?;
-
-        // Up to release 0.2, a standalone log had its entry in any parent.
-        let in_parent =
-            match OffsetCheckpoint::new(log.dir.with_file_name(CLEANER_OFFSETS)).read(log.backend.names()) {
-                Err(error) if log.data_dir.is_none() && is_permission_denied(&error) => None,
-                offsets => offsets?.remove(&log.partition),
-            };
-        Ok(own.max(in_parent).unwrap_or(Offset::ZERO))
+        Ok(own_cleaned_end(&*log.backend, &log.dir)?.unwrap_or(Offset::ZERO))
     }
 
     /// Checks the listing, before any file is changed.
