@@ -98,7 +98,13 @@ impl Target {
             .iter()
             .any(|entry| entry.file_name().and_then(|name| parse_file_name(name.to_str()?)).is_some());
         let (this, partitions) = (Partition::at(path), partitions_among(&entries));
-        if is_marked(path) || !(partitions.is_empty() || has_segments && this.id.is_some()) {
+        // The parent of standalone logs has no file of its own.
+        let has_logs =
+            || !has_segments && entries.iter().any(|entry| has_own_checkpoint(&StdBackend::new(), entry));
+        if is_marked(path)
+            || (partitions.is_empty() && has_logs())
+            || !(partitions.is_empty() || has_segments && this.id.is_some())
+        {
             // A parent such as /var/lib/kafka contains `data-1`, which only looks like a partition.
             if is_marked(path) || !entries.iter().any(|entry| is_marked(entry)) {
                 let partitions = partitions_of(path)?.unwrap_or(partitions);

@@ -61,7 +61,9 @@ const VERSION: i16 = 1;
 const VERSION_AT: usize = 0;
 const CRC_AT: usize = VERSION_AT + 2;
 const COUNT_AT: usize = CRC_AT + 4;
-const HEADER_LEN: usize = COUNT_AT + 4;
+/// The size of the version, the checksum and the number of entries.
+#[doc(hidden)]
+pub const HEADER_LEN: usize = COUNT_AT + 4;
 const _: () = assert!(HEADER_LEN == 10);
 
 const ID_AT: usize = 0;
@@ -72,7 +74,9 @@ const OFFSET_DELTA_AT: usize = LAST_OFFSET_AT + 8;
 const TIMESTAMP_AT: usize = OFFSET_DELTA_AT + 4;
 const COORDINATOR_EPOCH_AT: usize = TIMESTAMP_AT + 8;
 const TRANSACTION_START_AT: usize = COORDINATOR_EPOCH_AT + 4;
-const ENTRY_LEN: usize = TRANSACTION_START_AT + 8;
+/// The size of one producer's entry.
+#[doc(hidden)]
+pub const ENTRY_LEN: usize = TRANSACTION_START_AT + 8;
 const _: () = assert!(ENTRY_LEN == 46);
 
 /// Encodes `entries` as a producer snapshot, preserving their order.

@@ -77,7 +77,7 @@ pub use split::Part;
 /// The items that only other kseg crates use. They can change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::indexes::foreign::is_foreign_index;
+    pub use crate::indexes::foreign::{clear_name, is_foreign_index};
     pub use crate::indexes::map_region::MapRegion;
     pub use crate::point_read::BatchRead;
     pub use crate::recovery::Checked;

@@ -115,7 +115,7 @@ fn commands_that_write_leave_the_parent_and_its_other_logs_alone() {
         fixture.ok(&format!("trim {folder} --before-offset 10 --write"));
         fixture.ok(&format!("repair {folder} --write"));
         assert_eq!(fixture.ok(&format!("cat {folder}")).out, "v\n".repeat(20) + "hi\n");
-        assert_eq!(fs::read_dir(fixture.path("d")).unwrap().count(), 3, "two logs and `.lock`");
+        assert_eq!(fs::read_dir(fixture.path("d")).unwrap().count(), 2, "only the two logs");
 
         let log = Log::open(fixture.path(folder)).unwrap();
         assert_eq!(log.high_watermark().get(), 31);

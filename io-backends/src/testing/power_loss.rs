@@ -347,7 +347,9 @@ impl PowerLoss {
             ..self.shape
         });
         let state = self.state.lock();
+        let mut dirs = Vec::new();
         for (path, node) in state.disk.after(loss, scrambled) {
+            dirs.extend(node.is_none().then(|| path.clone()));
             let made = match node {
                 None => found.inner.names().create_dir_all(&path),
                 Some(contents) => found.inner.names().write(&path, &contents, true).and_then(|()| {
@@ -360,6 +362,12 @@ impl PowerLoss {
             if found.state.lock().disk.find(&path).is_none() {
                 found.state.lock().disk.make_dir(&path);
             }
+        }
+
+        // A file that is newer than its directory would look as if it had been overwritten since.
+        let now = crate::sync::now();
+        for dir in dirs {
+            found.inner.names().set_modified(&dir, now).expect("the directory exists");
         }
         found.state.lock().disk.settle();
         found

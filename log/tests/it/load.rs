@@ -137,7 +137,7 @@ fn missing_or_truncated_indexes_are_rebuilt() {
 #[test]
 fn orphaned_index_files_are_deleted() {
     let bench = Bench::new(&[]);
-    ones(&bench, 2).close().expect("closed");
+    ones(&bench, 2).abandon();
     for ending in ["index", "timeindex"] {
         overwrite(&bench, &name(5, ending), b"");
     }

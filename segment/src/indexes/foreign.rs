@@ -53,3 +53,21 @@ pub(crate) fn set_aside_if_foreign(
     }
     Ok(())
 }
+
+/// Frees `path` for the file of this `kind` of a new segment, and returns whether it was taken.
+///
+/// A stale index or an empty file is removed. Anything else is renamed to a `.cut` file.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn clear_name(backend: &dyn Backend, path: &Path, kind: FileKind) -> Result<bool, IoError> {
+    let names = backend.names();
+    let Some(stat) = names.stat(path)? else { return Ok(false) };
+
+    if stat.len > 0 && (kind == FileKind::Log || is_foreign_index(backend, path, kind)?) {
+        names.rename(path, &unused_cut_name(names, path)?)?;
+    } else {
+        names.remove(path)?;
+    }
+    Ok(true)
+}

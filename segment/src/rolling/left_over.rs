@@ -17,7 +17,7 @@ use kseg_io_backends::Backend;
 use super::checkpoint::{Claim, Sealed};
 use super::directory::Listing;
 use super::losses::end_of;
-use crate::indexes::foreign::set_aside_if_foreign;
+use crate::indexes::foreign::clear_name;
 use crate::recovery::truncate_torn_tail::unused_cut_name;
 use crate::{FileKind, Result, Suffix, file_name};
 
@@ -77,8 +77,7 @@ impl LeftOver {
 
         for &base in self.deleted.iter().chain(&self.unclaimed) {
             for kind in [FileKind::OffsetIndex, FileKind::TimeIndex] {
-                set_aside_if_foreign(backend, &path(base, kind), kind)?;
-                names.remove(&path(base, kind))?;
+                clear_name(backend, &path(base, kind), kind)?;
             }
 
             let log = path(base, FileKind::Log);

@@ -17,6 +17,7 @@ use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{BatchHeader, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, RawFile};
 use kseg_log::internal::inspect::{DirSnapshot, Offloaded, memory_file};
+use kseg_log::internal::own_files::POSITIONS_SNAPSHOT;
 use kseg_log::internal::store::read_config_file;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::read::ReadWarning;
@@ -381,7 +382,9 @@ impl<'a> Copier<'a> {
         let config = read_config_file(source.backend(), source.path())?;
         files.extend(config.map(|config| (commit::CONFIG_FILE, config)));
         files.extend(Overflow::files(&cut.overflow));
-        files.extend(snapshot_at(source, cut)?.map(positions::Snapshot::into_file));
+        // An empty file replaces any later one if the backup is copied over its store.
+        let copy = snapshot_at(source, cut)?.map(positions::Snapshot::into_file);
+        files.push(copy.unwrap_or((POSITIONS_SNAPSHOT, Vec::new())));
         let requests = deletion_requests(source, cut)?;
         files.extend(requests.iter().map(|name| (name.as_str(), Vec::new())));
         // An archive recognizes its store by the id, even if they no longer share a topic.

@@ -65,7 +65,7 @@ fn count(topics: u32, partitions: u32) -> Counts {
 #[test]
 fn the_calls_of_a_short_program_do_not_grow_with_the_topics() {
     let expected = [
-        ("open", 74, 2),
+        ("open", 75, 2),
         ("first append", 39, 2),
         ("close", 30, 8),
         ("first read", 39, 0),

@@ -14,6 +14,7 @@
 //! | File | Is left over if |
 //! |---|---|
 //! | A segment | Each claimed segment has its size, and this one starts inside one of them or after their end |
+//! | An index or a producer snapshot | Its segment is left over, or its offset is after that end |
 //! | `kseg-log-start`, or a `kseg-state` in a data directory | Its log start is higher than the record's, and neither the first segment nor the leader epochs confirm it |
 //! | The files of an unfinished swap | The segments meet their claim, because a clean close leaves no swap |
 //! | Pending records | A segment is left over too |
@@ -26,7 +27,9 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::Offset;
 use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::producer_snapshot::{ENTRY_LEN, HEADER_LEN};
 use kseg_io_backends::{Backend, Entry, IoError};
+use kseg_segment::internal::is_foreign_index;
 use kseg_segment::{BatchReader, FileKind, RollingLog, Suffix, file_name};
 
 use super::file::BufferedFile;
@@ -103,7 +106,7 @@ pub fn take_left_over(
     entries: &mut Vec<Entry>,
 ) -> Result<Vec<Entry>> {
     if let Some(claim) = claim.filter(|claim| claim.segments.is_some()) {
-        return Ok(take_unclaimed(claim, entries));
+        return take_own_unclaimed(backend, folder, claim, entries);
     }
 
     if has(entries, ROLLING_CHECKPOINT) && is_rolling_log(backend, folder) {
@@ -114,7 +117,7 @@ pub fn take_left_over(
     }
 
     let own = own_claim(backend, folder, entries)?;
-    Ok(own.map_or_else(Vec::new, |own| take_unclaimed(&own, entries)))
+    own.map_or(Ok(Vec::new()), |own| take_own_unclaimed(backend, folder, &own, entries))
 }
 
 /// Returns the paths of all files in `folder` that are left over. `claim` is the same as for [`take_left_over`].
@@ -159,7 +162,7 @@ pub(crate) fn take_all(
         );
     }
 
-    let mut left_over = take_unclaimed(claim, entries);
+    let mut left_over = take_own_unclaimed(backend, folder, claim, entries)?;
     if !left_over.is_empty() {
         names.push(PENDING);
     }
@@ -180,6 +183,27 @@ pub(super) fn is_start_vouched(
         return Ok(true);
     }
     Ok(files_of(backend, folder, FileKind::Log)?.first().is_none_or(|&(first, _)| first >= offset))
+}
+
+/// Works like [`take_unclaimed`], but does not return another program's index or snapshot.
+fn take_own_unclaimed(
+    backend: &dyn Backend,
+    folder: &Path,
+    claim: &PartitionClaim,
+    entries: &mut Vec<Entry>,
+) -> Result<Vec<Entry>> {
+    let mut own = Vec::new();
+    for entry in take_unclaimed(claim, entries) {
+        let kind = entry.name.to_str().and_then(parse_padded_name).map(|file| file.kind);
+        let is_foreign = match kind {
+            Some(FileKind::Snapshot) => entry.len > 0 && entry.len % ENTRY_LEN as u64 != HEADER_LEN as u64,
+            Some(kind) => !is_swap(&entry) && is_foreign_index(backend, &folder.join(&entry.name), kind)?,
+            None => false,
+        };
+
+        if is_foreign { entries.push(entry) } else { own.push(entry) }
+    }
+    Ok(own)
 }
 
 /// Removes and returns the files of the segments that `claim` does not list, if all the listed ones have their sizes.
@@ -205,7 +229,7 @@ fn take_unclaimed(claim: &PartitionClaim, entries: &mut Vec<Entry>) -> Vec<Entry
         }
     };
     let is_unclaimed = |entry: &mut Entry| match base_of(entry) {
-        Some(base) => sizes.get(&base).is_some_and(|&size| is_left_over(base, size)),
+        Some(base) => sizes.get(&base).map_or(base > offsets.end, |&size| is_left_over(base, size)),
         None => is_swap(entry),
     };
     entries.extract_if(.., is_unclaimed).collect()

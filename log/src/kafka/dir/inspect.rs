@@ -10,8 +10,8 @@ use kseg_segment::{FileKind, parse_file_name};
 use super::LogDir;
 use super::folders::is_known_name;
 use crate::error::Result;
+use crate::inspect::read_only::lone::has_own_checkpoint;
 use crate::kafka::topic_name::{check_topic_name, parse_dir_name};
-use crate::own_files::STATE;
 
 /// The contents of a path, as classified by [`LogDir::inspect`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,9 +63,8 @@ impl LogDir {
         }
 
         // The parent of standalone logs has no file of its own.
-        let is_standalone = |entry: &Entry| {
-            entry.kind == Kind::Dir && matches!(names.stat(&path.join(&entry.name).join(STATE)), Ok(Some(_)))
-        };
+        let is_standalone =
+            |entry: &Entry| entry.kind == Kind::Dir && has_own_checkpoint(backend, &path.join(&entry.name));
         if entries.iter().any(is_standalone) {
             return Ok(DirContents::DataDir);
         }

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use kseg_format::Offset;
+use kseg_segment::internal::clear_name;
 use kseg_segment::{FileKind, Segment, Suffix, file_name};
 use tracing::info;
 
@@ -162,8 +163,8 @@ impl Inner {
 
             for kind in FileKind::OF_SEGMENT {
                 let path = self.dir.join(file_name(base, kind, Suffix::None));
-                if self.backend.names().remove(&path)? {
-                    let why = "deleted a stale file that had the new segment's name";
+                if clear_name(&*self.backend, &path, kind)? {
+                    let why = "removed a stale file that had the new segment's name";
                     self.background_errors.note("roll", Err::<(), _>(format!("{}: {why}", path.display())));
                 }
             }

@@ -11,6 +11,7 @@
 use std::path::{Path, PathBuf};
 
 use kseg_format::Offset;
+use kseg_format::producer_snapshot::{ENTRY_LEN, HEADER_LEN};
 use kseg_io_backends::{Backend, Kind, OpenHow, Verdict};
 use kseg_segment::internal::unused_cut_name;
 use kseg_segment::{FileKind, Suffix, file_name};
@@ -22,9 +23,6 @@ use crate::files::segment_names::parse_padded_name;
 use crate::kafka::partition::producer_tracking::discard_unsaved;
 use crate::kafka::producer::SnapshotStore;
 
-/// The version, the checksum and the number of entries.
-const HEADER_LEN: usize = 10;
-const ENTRY_LEN: u64 = 46;
 const VERSION: [u8; 2] = 1_i16.to_be_bytes();
 
 /// The writer of a file with the name of a snapshot.
@@ -66,8 +64,8 @@ impl<'l> Snapshots<'l> {
         let is_blank = header == [0; HEADER_LEN];
         let len = file.len()?;
         let has_own_size = len.checked_sub(HEADER_LEN as u64).map_or(len == 0, |entries_len| {
-            let stated = u64::from(u32::from_be_bytes(count)) * ENTRY_LEN;
-            entries_len == stated || (is_blank && entries_len % ENTRY_LEN == 0)
+            let stated = u64::from(u32::from_be_bytes(count)) * ENTRY_LEN as u64;
+            entries_len == stated || (is_blank && entries_len % ENTRY_LEN as u64 == 0)
         });
 
         Ok(Some(match has_own_size {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_io_backends::{IoError, OpenHow};
+use kseg_log::internal::own_files::POSITIONS_SNAPSHOT;
 
 use super::encoding::{FILE_LIMIT, parse, print};
 use crate::space::reserve::Permit;
@@ -236,9 +237,13 @@ impl Files {
         Ok(())
     }
 
-    /// Creates both files in a store that is closing, so that a copy of it replaces any later positions.
+    /// Creates all files of positions in a store that is closing, so that a copy of it replaces any later positions.
     fn create_missing(&self) {
-        for (name, _) in FILE_NAMES.iter().zip(self.existed).filter(|(_, existed)| !existed) {
+        if self.existed == [true; 2] {
+            return;
+        }
+
+        for name in [POSITIONS_SNAPSHOT].into_iter().chain(FILE_NAMES) {
             // A full disk must not fail the close.
             drop(self.backend.open(&self.dir.join(name), OpenHow::Create));
         }
