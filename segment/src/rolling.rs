@@ -122,6 +122,10 @@ impl RollingLog {
         let found = checkpoint::read(names, dir)?;
         let left_over = LeftOver::take(&*backend, dir, &mut listing, found.as_ref())?;
         losses::check(&*backend, dir, &listing, found.as_ref())?;
+        if let (Some(claim), false) = (found, left_over.is_empty()) {
+            // After a failed sync, an earlier claim to these segments may still be the durable one.
+            Checkpoint::open(&backend, dir)?.lower(claim)?;
+        }
         let set_aside = left_over.set_aside(&*backend, dir)?;
 
         let open =

@@ -2,6 +2,7 @@
 
 use std::panic::catch_unwind;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kseg_io_backends::internal::env::{random, simulation, yield_now};
 use kseg_io_backends::{Call, Fault, Faulty, Loss, PowerLoss};
@@ -48,6 +49,7 @@ pub(crate) struct Machine {
     pub(crate) backend: Arc<Faulty>,
     /// Whether [`disturb`](Self::disturb) has any effect.
     pub(crate) has_faults: bool,
+    may_be_full: AtomicBool,
 }
 
 impl Machine {
@@ -57,7 +59,12 @@ impl Machine {
             yield_now();
             None
         });
-        Machine { disk, backend: Arc::new(backend), has_faults: below(3) > 0 }
+        Machine {
+            disk,
+            backend: Arc::new(backend),
+            has_faults: below(3) > 0,
+            may_be_full: AtomicBool::new(false),
+        }
     }
 
     /// Schedules a fault for one of the next calls, or frees the disk.
@@ -66,7 +73,12 @@ impl Machine {
             return;
         }
 
-        match below(10) {
+        let choice = below(10);
+        if choice == 3 || choice > 6 {
+            self.may_be_full.store(choice == 3, Ordering::Relaxed);
+        }
+
+        match choice {
             0 => self.disk.cut_at(self.disk.calls() + below(40)),
             1 | 2 => self.disk.fail_sync(1 + below(3)),
             3 => self.disk.fill_at(self.disk.calls() + below(10)),
@@ -75,6 +87,12 @@ impl Machine {
             6 => self.backend.inject(Fault::on(Call::Open).nth(1 + below(4)).error(Fault::EMFILE)),
             _ => self.disk.fill_at(u64::MAX),
         }
+    }
+
+    /// Returns whether the disk is full, or is about to be.
+    #[allow(dead_code, reason = "not every simulation asks")]
+    pub(crate) fn may_be_full(&self) -> bool {
+        self.may_be_full.load(Ordering::Relaxed)
     }
 
     /// Returns a copy of the disk after `loss`. [`Loss::Nothing`] is a kill.

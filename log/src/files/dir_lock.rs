@@ -17,6 +17,12 @@ struct DirLock {
 
 impl Held for DirLock {}
 
+/// A placeholder for a lock that the caller holds.
+#[derive(Debug)]
+pub(crate) struct HeldByCaller;
+
+impl Held for HeldByCaller {}
+
 /// Excludes every other writer from the data directory `root` until the result is dropped. Does not wait.
 ///
 /// # Errors

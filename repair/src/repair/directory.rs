@@ -388,7 +388,7 @@ impl Repair {
             context.ends.insert(id.clone(), end.max(pending.coverage.offsets().end));
         }
 
-        context.replay.plan_pending(id, pending, end, &mut draft);
+        context.replay.plan_pending(&*self.backend, dir, id, pending, end, &mut draft);
         Ok(draft)
     }
 

@@ -18,10 +18,12 @@ use std::sync::Arc;
 use kseg_format::checkpoint::checkpoint_files::LOG_STARTS;
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
+use kseg_log::Log;
 use kseg_log::Result;
 use kseg_log::config::ConfigSources;
 use kseg_log::directory::{DirKind, parse_dir_name};
 use kseg_log::internal::files::OffsetCheckpoint;
+use kseg_log::internal::inspect::is_lone_log;
 use kseg_log::internal::inspect::journal::{
     Coverage, Damage, Missing, PendingFile, Summary, locate, valid_end,
 };
@@ -52,6 +54,8 @@ pub(super) struct JournalReplay {
     /// The damaged partitions. Recovery would truncate them, so their records wait in a pending file for the repair.
     pub(super) deferred: BTreeSet<TopicPartition>,
     pending: Vec<TopicPartition>,
+    /// The standalone logs with a pending file, which no directory opens.
+    lone_pending: Vec<PathBuf>,
     /// The folders that cannot be planned before the replay.
     pub(super) incomplete: BTreeSet<PathBuf>,
 }
@@ -66,12 +70,13 @@ impl JournalReplay {
             journal: false,
             deferred,
             pending,
+            lone_pending: Vec::new(),
             incomplete,
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        !self.journal && self.pending.is_empty()
+        !self.journal && self.pending.is_empty() && self.lone_pending.is_empty()
     }
 
     /// Plans the replay of the journal, which concerns all partitions of the directory.
@@ -218,6 +223,8 @@ impl JournalReplay {
     /// Plans to apply a pending file after the repair of its partition, which then ends at `end`.
     pub(super) fn plan_pending(
         &mut self,
+        backend: &dyn Backend,
+        folder: &Path,
         partition: &TopicPartition,
         pending: PendingFile,
         end: Offset,
@@ -234,13 +241,36 @@ impl JournalReplay {
             );
         }
 
-        self.plan_restore(&self.root.join(partition.to_string()), &coverage, end, draft);
+        self.plan_restore(folder, &coverage, end, draft);
         draft.note(StepKind::Rewrite, &path, "restore the records that the log lacks, and remove the file");
-        self.pending.push(partition.clone());
+        if is_lone_log(backend, folder) {
+            self.lone_pending.push(folder.to_owned());
+        } else {
+            self.pending.push(partition.clone());
+        }
     }
 
     /// Replays, and adds the consequences that a plan cannot predict to `draft`.
     pub(super) fn apply(&self, backend: &Arc<dyn Backend>, draft: &mut Draft) -> Result<()> {
+        let mut logs = Vec::new();
+        for folder in &self.lone_pending {
+            let open = || {
+                let log = OfflineReplay::pending_of_lone_log(Arc::clone(backend), folder, self.on_gap)?;
+                logs.push(Arc::new(log));
+                Ok(())
+            };
+            draft.merge(folder, apply_pending(&**backend, folder, open));
+        }
+        if self.journal || !self.pending.is_empty() {
+            logs.extend(self.apply_in_dir(backend, draft)?);
+        }
+
+        logs.iter().for_each(|log| report_recovery(log, draft));
+        Ok(())
+    }
+
+    /// Replays in the data directory, and returns the closed logs.
+    fn apply_in_dir(&self, backend: &Arc<dyn Backend>, draft: &mut Draft) -> Result<Vec<Arc<Log>>> {
         let dir = OfflineReplay::open(Arc::clone(backend), &self.root, &self.sources, self.on_gap)?;
         if self.journal && dir.journal(&self.deferred)?.rejected {
             let message =
@@ -249,37 +279,37 @@ impl JournalReplay {
         }
         for partition in &self.pending {
             let folder = self.root.join(partition.to_string());
-            let applied = apply_pending(&**backend, &dir, partition, &folder);
+            let applied = apply_pending(&**backend, &folder, || dir.pending(partition));
             draft.merge(&folder, applied);
         }
-        for log in dir.close()? {
-            let report = log.load_report();
-            for cut in report.cuts.iter().filter(|cut| cut.kept.is_some()) {
-                draft.note(StepKind::Rewrite, &cut.path, format!("recovery: {cut}"));
-            }
-            for path in &report.set_aside {
-                draft.note(StepKind::Lost, path, "recovery removed a segment and saved it in this file");
-            }
-            for path in &report.journal_conflicts {
-                let message = "journalled records are saved in this file, because the log has other records at their offsets or ends before them; to read them, copy it to an empty folder named like the partition, as <offset>.log";
-                draft.note(StepKind::Lost, path, message);
-            }
-            for gap in &report.lost_offsets {
-                let is_planned = |step: &Step| {
-                    step.kind == StepKind::Lost
-                        && step.path == log.dir()
-                        && step.offsets.as_ref() == Some(gap)
-                };
-                if !draft.steps.iter().any(is_planned) {
-                    draft.range(StepKind::Lost, log.dir(), gap.clone(), GAP);
-                }
-            }
-            if let Some(point) = report.missing_up_to {
-                let message = "the log ends below its recovery point; new records will reuse these offsets";
-                draft.range(StepKind::Lost, log.dir(), log.log_end_offset()..point, message);
-            }
+        dir.close()
+    }
+}
+
+/// Adds the changes that the open of `log` has made to `draft`.
+fn report_recovery(log: &Log, draft: &mut Draft) {
+    let report = log.load_report();
+    for cut in report.cuts.iter().filter(|cut| cut.kept.is_some()) {
+        draft.note(StepKind::Rewrite, &cut.path, format!("recovery: {cut}"));
+    }
+    for path in &report.set_aside {
+        draft.note(StepKind::Lost, path, "recovery removed a segment and saved it in this file");
+    }
+    for path in &report.journal_conflicts {
+        let message = "journalled records are saved in this file, because the log has other records at their offsets or ends before them; to read them, copy it to an empty folder named like the partition, as <offset>.log";
+        draft.note(StepKind::Lost, path, message);
+    }
+    for gap in &report.lost_offsets {
+        let is_planned = |step: &Step| {
+            step.kind == StepKind::Lost && step.path == log.dir() && step.offsets.as_ref() == Some(gap)
+        };
+        if !draft.steps.iter().any(is_planned) {
+            draft.range(StepKind::Lost, log.dir(), gap.clone(), GAP);
         }
-        Ok(())
+    }
+    if let Some(point) = report.missing_up_to {
+        let message = "the log ends below its recovery point; new records will reuse these offsets";
+        draft.range(StepKind::Lost, log.dir(), log.log_end_offset()..point, message);
     }
 }
 
@@ -317,16 +347,15 @@ pub(super) fn log_end(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
 /// Applies a pending file, or sets it aside if the log opens only without it.
 fn apply_pending(
     backend: &dyn Backend,
-    dir: &OfflineReplay,
-    partition: &TopicPartition,
     folder: &Path,
+    mut open: impl FnMut() -> Result<()>,
 ) -> Result<Draft> {
     let (names, path, mut draft) = (backend.names(), folder.join(PENDING), Draft::default());
-    match dir.pending(partition) {
+    match open() {
         Err(error) if !is_io(&error) => {
             let saved = backup_path(backend, &path)?;
             names.rename(&path, &saved)?;
-            let opened = dir.pending(partition);
+            let opened = open();
             if opened.is_err() {
                 names.rename(&saved, &path)?;
             }

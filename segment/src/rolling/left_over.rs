@@ -12,12 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use kseg_format::Offset;
-use kseg_io_backends::Backend;
+use kseg_io_backends::{Backend, OpenHow};
 
 use super::checkpoint::{Claim, Sealed};
 use super::directory::Listing;
 use super::losses::end_of;
 use crate::indexes::foreign::clear_name;
+use crate::log_file::open_file;
 use crate::recovery::truncate_torn_tail::unused_cut_name;
 use crate::{FileKind, Result, Suffix, file_name};
 
@@ -53,7 +54,7 @@ impl LeftOver {
             for &base in sizes.keys().chain(&listing.indexed).filter(|&&base| base > claim.base) {
                 let is_left_over = match sizes.get(&base) {
                     // An interrupted roll leaves an empty segment at the end.
-                    Some(0) => base != claim.end,
+                    Some(_) if is_blank(backend, dir, base)? => base != claim.end,
                     Some(&size) if !listing.indexed.contains(&base) => {
                         end_of(backend, dir, base, size)? > base
                     }
@@ -67,6 +68,10 @@ impl LeftOver {
         listing.segments.retain(|(base, _)| is_kept(base));
         listing.indexed.retain(is_kept);
         Ok(found)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.deleted.is_empty() && self.unclaimed.is_empty()
     }
 
     /// Durably takes the segments out of the log, and returns the paths of the `.cut` files.
@@ -90,7 +95,7 @@ impl LeftOver {
             }
         }
 
-        if !self.deleted.is_empty() || !self.unclaimed.is_empty() {
+        if !self.is_empty() {
             names.sync_dir(dir)?;
         }
         Ok(saved)
@@ -121,4 +126,12 @@ fn inside_claimed(
         }
     }
     Ok(if Sealed::of(kept, last) == sealed { inside } else { BTreeSet::new() })
+}
+
+/// Returns whether the segment at `base` is empty, or starts with preallocated zeros.
+fn is_blank(backend: &dyn Backend, dir: &Path, base: Offset) -> Result<bool> {
+    let file = open_file(backend, &dir.join(file_name(base, FileKind::Log, Suffix::None)), OpenHow::Read)?;
+    let mut start = [0; 64];
+    file.read_at(&mut start, 0)?;
+    Ok(start == [0; 64])
 }

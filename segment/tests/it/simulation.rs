@@ -161,7 +161,9 @@ impl Driver {
             3 => {
                 self.log.take().unwrap().close()?;
                 self.durable = self.end;
-                self.check_copies(machine, true);
+
+                // A close records itself only if the disk has room for the indexes.
+                self.check_copies(machine, !machine.may_be_full());
             }
             4..=6 => {
                 log.flush()?;

@@ -12,6 +12,7 @@ use kseg_store::{Error, StoredRecord};
 
 use crate::copy_over::copied_over;
 use crate::coverage::RarePath;
+use crate::oracle::Tick;
 use crate::plan::Choose;
 use crate::run::{Checked, ROOT, Rule, Run, require};
 use crate::tools::builder;
@@ -20,6 +21,8 @@ use crate::tools::builder;
 pub(crate) struct Moment {
     disk: PowerLoss,
     is_closed: bool,
+    /// The time at which the store last recovered from damage.
+    healthy_since: Tick,
 }
 
 /// The settings and the partitions of each topic.
@@ -38,8 +41,11 @@ impl Run {
         if self.is_damaged() || self.has_failed() || !rng.one_in(3) {
             return;
         }
-        let now = Moment { disk: self.disk().after(Loss::Nothing), is_closed };
+        let healthy_since = self.oracle.get().healthy_since;
+        let now = Moment { disk: self.disk().after(Loss::Nothing), is_closed, healthy_since };
 
+        // A store takes back the segments that it has lost.
+        earlier.take_if(|earlier| earlier.healthy_since != healthy_since);
         if let Some(earlier) = earlier {
             let orders = [(&*earlier, &now, RarePath::RestoreOverStore), (&now, &*earlier, RarePath::Mirror)];
             for (top, below, path) in orders.into_iter().filter(|(top, ..)| top.is_closed) {

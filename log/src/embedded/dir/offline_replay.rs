@@ -6,23 +6,19 @@ use std::sync::Arc;
 
 use kseg_format::TopicPartition;
 use kseg_format::metadata_files::CleanShutdown;
-use kseg_io_backends::{Backend, Held};
+use kseg_io_backends::Backend;
 
 use super::replay::{Losses, OnDamage};
+use crate::OpenOptions;
 use crate::error::Result;
+use crate::files::dir_lock::HeldByCaller;
 use crate::kafka::config::ConfigSources;
 use crate::kafka::dir::open::Opening;
 use crate::kafka::dir::{DirInner, LockedDir, LogDir, LogDirOptions};
 use crate::kafka::dir_shared::mode::Mode;
-use crate::kafka::dir_shared::policy::OnGap;
+use crate::kafka::dir_shared::policy::{OnGap, RecoveryMode};
 use crate::kafka::dir_shared::settings::Phase;
 use crate::kafka::partition::Log;
-
-/// A placeholder for the lock that the caller holds.
-#[derive(Debug)]
-struct HeldByCaller;
-
-impl Held for HeldByCaller {}
 
 /// A data directory that the caller has locked. Unlike a [`LogDir`], it renames and deletes no folder and keeps `.lock`.
 pub struct OfflineReplay(DirInner);
@@ -61,6 +57,16 @@ impl OfflineReplay {
     /// Opens a log, which applies its pending file.
     pub fn pending(&self, partition: &TopicPartition) -> Result<()> {
         self.0.get(partition).map(drop)
+    }
+
+    /// Applies the pending file of the standalone log in `folder`, which the caller has locked. Returns the closed log.
+    pub fn pending_of_lone_log(backend: Arc<dyn Backend>, folder: &Path, on_gap: OnGap) -> Result<Log> {
+        let mode = RecoveryMode { on_gap, ..RecoveryMode::default() };
+        let log = Log::open_locked(folder, OpenOptions::new(backend), mode)?;
+
+        log.flush(true)?;
+        log.close()?;
+        Ok(log)
     }
 
     /// Closes the logs that were opened and returns them.

@@ -79,7 +79,10 @@ impl ClosedFolder {
 
         let mut segments = Vec::from_iter(sizes.range(..=last).map(|(&base, &size)| (base, size)));
         let mut is_contiguous = false;
-        if state.complete_from.is_some() {
+        if let Some(first) = state.complete_from {
+            if first <= state.log_start && sizes.contains_key(&first) {
+                segments.retain(|&(base, _)| base >= first);
+            }
             (segments, is_contiguous) = without_merged(backend, folder, &segments)?;
         }
 

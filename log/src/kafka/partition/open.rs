@@ -61,7 +61,7 @@ use crate::embedded::hooks;
 use crate::error::{Error, Result, refuse_newer};
 use crate::extensible::Extensible;
 use crate::files::config::folder_settings::FolderSettings;
-use crate::files::dir_lock::LOCK;
+use crate::files::dir_lock::{HeldByCaller, LOCK};
 use crate::files::start_file::StartFile;
 use crate::files::state::Checkpoint;
 use crate::inspect::read_only::lone::{data_dir_of, named_path, parent_of};
@@ -231,6 +231,11 @@ impl Log {
         Log::load(dir, options, mode, owner, None, None)
     }
 
+    /// Opens a standalone log whose folder the caller has locked.
+    pub(crate) fn open_locked(dir: &Path, options: OpenOptions, mode: RecoveryMode) -> Result<Log> {
+        Log::load(dir, options, mode, Owner::Log, Some(Arc::new(Box::new(HeldByCaller))), None)
+    }
+
     /// Opens a log that keeps its data directory's lock until it is closed.
     pub(crate) fn open_under(
         dir: &Path,
@@ -262,6 +267,10 @@ impl Log {
                 removals: Arc::clone(&shared.removals),
                 data_dir: Some(parent_of(dir).to_owned()),
             },
+            None if lock.is_some() => {
+                let (anchor, _) = DirAnchor::lock(&options.backend, dir, |_| Ok(Box::new(HeldByCaller)))?;
+                FolderAccess { lock, removals: anchor_options(&mut options, &anchor, dir), data_dir: None }
+            }
             None => lock_folder(dir, owner, &mut options)?,
         };
 
@@ -400,12 +409,17 @@ fn lock_folder(dir: &Path, owner: Owner, options: &mut OpenOptions) -> Result<Fo
         names.lock_subdir(dir, LOCK)
     });
     let (anchor, lock) = locked.map_err(Error::of_lock)?;
-    options.backend = anchor.wrap(options.backend.clone());
-    options.scheduler = DiskScheduler::wrap(options.scheduler.clone(), &anchor);
+    Ok(FolderAccess { lock: Some(Arc::new(lock)), removals: anchor_options(options, &anchor, dir), data_dir })
+}
 
-    let removals = Removals::new(&options.backend, &options.scheduler, dir, &anchor);
+/// Ties `options` to the folder of `anchor`, and returns the queue for its deleted files.
+fn anchor_options(options: &mut OpenOptions, anchor: &DirAnchor, dir: &Path) -> Arc<Removals> {
+    options.backend = anchor.wrap(options.backend.clone());
+    options.scheduler = DiskScheduler::wrap(options.scheduler.clone(), anchor);
+
+    let removals = Removals::new(&options.backend, &options.scheduler, dir, anchor);
     options.backend = removals.relieve(options.backend.clone());
-    Ok(FolderAccess { lock: Some(Arc::new(lock)), removals, data_dir })
+    removals
 }
 
 /// Fails if the log needs a repair first. Makes the path of a new standalone log durable.

@@ -183,6 +183,10 @@ impl Inner {
     pub(crate) fn checkpoint_closed(&self) -> Result<()> {
         self.checkpoint_progress(|stored, marks| {
             stored.recovery_point = marks.durable;
+
+            // This tells the first segment from an earlier one that a copy of the log leaves in place.
+            let first = self.segments().as_slice().first().map(|first| first.base_offset());
+            stored.complete_from = stored.complete_from.map(|from| from.max(first.unwrap_or(from)));
             stored.closed_at = self.segments().active().map(|last| (last.base_offset(), last.size()));
         })
     }
