@@ -243,7 +243,14 @@ impl DataDir {
 
 /// Returns whether `folder` is a standalone log. A command opens it without its parent, whatever its name.
 pub(crate) fn is_lone_log(folder: &Path) -> bool {
-    folder.join(own_files::STATE).exists() && inspect::is_lone_log(&StdBackend::new(), folder)
+    let backend = StdBackend::new();
+    let is_in_data_dir = || {
+        let folder = folder.canonicalize().ok()?;
+        let snapshot = inspect::DirSnapshot::load(&backend, folder.parent()?).ok()?;
+        inspect::has_standalone_log(&backend, &snapshot, folder.file_name()?.to_str()?).ok()
+    };
+    folder.join(own_files::STATE).exists()
+        && (inspect::is_lone_log(&backend, folder) || is_in_data_dir() == Some(true))
 }
 
 /// Works like [`DataDir::open_log`] for a standalone log.

@@ -325,6 +325,8 @@ pub struct Stat {
     /// The time of the last change of the contents or the metadata, if the engine knows it. Unlike `modified`, it cannot be set,
     /// so a copy has the time at which it was made. Comparisons ignore it.
     pub changed: Option<SystemTime>,
+    /// The time at which the file was created, if the engine knows it. It cannot be set either, and comparisons ignore it.
+    pub created: Option<SystemTime>,
     /// The disk space that the file takes in bytes, including preallocated space, if the engine knows it.
     /// Comparisons ignore it, because it can change without a write.
     pub allocated: Option<u64>,
@@ -355,6 +357,7 @@ impl Stat {
             len,
             modified,
             changed: None,
+            created: None,
             allocated: None,
             identity: None,
             version: None,

@@ -27,7 +27,9 @@ pub mod inspect {
     pub use crate::inspect::read_only::journal::{Backlog, only_in_journal};
     pub use crate::inspect::read_only::layout::{SegmentFile, is_redpanda_name};
     pub use crate::inspect::read_only::left_over::{LEFT_OVER, left_over_in, take_left_over};
-    pub use crate::inspect::read_only::lone::{has_own_checkpoint, is_lone_log, own_cleaned_end};
+    pub use crate::inspect::read_only::lone::{
+        has_own_checkpoint, has_standalone_log, is_lone_log, own_cleaned_end,
+    };
     pub use crate::inspect::read_only::losses::{Loss, LossKind, is_claimed};
     pub use crate::inspect::read_only::offloaded::{
         deleted_before, offloaded_warning, stored_deletion, stored_log_start,

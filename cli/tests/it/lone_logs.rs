@@ -184,3 +184,17 @@ fn a_pending_file_that_continues_the_log_is_no_error() {
     fixture.ok("stats d");
     assert_has(&fixture.ok("ls d").out, "31");
 }
+
+#[test]
+fn no_command_makes_a_data_directory_adopt_a_standalone_log() {
+    let fixture = lone_log("shard-0");
+    fixture.ok("topics create d orders");
+    fs::rename(fixture.path("shard-0"), fixture.path("d/shard-0")).unwrap();
+
+    fixture.run("append d/shard-0", "hi\n", 0);
+    fixture.run("append d/orders-0", "hi\n", 0);
+    fixture.ok("clean run d --write");
+
+    assert_eq!(kseg_store::Store::open(fixture.path("d")).unwrap().topics(), ["orders"]);
+    assert_eq!(Log::open(fixture.path("d/shard-0")).unwrap().log_end_offset().get(), 31);
+}

@@ -363,6 +363,7 @@ fn stat(path: &Path) -> io::Result<Option<Stat>> {
                 len: metadata.len(),
                 modified: metadata.modified()?,
                 changed,
+                created: metadata.created().ok(),
                 allocated,
                 identity,
                 version,

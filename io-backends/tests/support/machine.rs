@@ -49,7 +49,7 @@ pub(crate) struct Machine {
     pub(crate) backend: Arc<Faulty>,
     /// Whether [`disturb`](Self::disturb) has any effect.
     pub(crate) has_faults: bool,
-    may_be_full: AtomicBool,
+    may_be_short: AtomicBool,
 }
 
 impl Machine {
@@ -63,7 +63,7 @@ impl Machine {
             disk,
             backend: Arc::new(backend),
             has_faults: below(3) > 0,
-            may_be_full: AtomicBool::new(false),
+            may_be_short: AtomicBool::new(false),
         }
     }
 
@@ -74,9 +74,7 @@ impl Machine {
         }
 
         let choice = below(10);
-        if choice == 3 || choice > 6 {
-            self.may_be_full.store(choice == 3, Ordering::Relaxed);
-        }
+        self.may_be_short.fetch_or(choice == 3 || choice == 6, Ordering::Relaxed);
 
         match choice {
             0 => self.disk.cut_at(self.disk.calls() + below(40)),
@@ -89,10 +87,10 @@ impl Machine {
         }
     }
 
-    /// Returns whether the disk is full, or is about to be.
+    /// Returns whether space or descriptors may have been lacking since the boot.
     #[allow(dead_code, reason = "not every simulation asks")]
-    pub(crate) fn may_be_full(&self) -> bool {
-        self.may_be_full.load(Ordering::Relaxed)
+    pub(crate) fn may_be_short(&self) -> bool {
+        self.may_be_short.load(Ordering::Relaxed)
     }
 
     /// Returns a copy of the disk after `loss`. [`Loss::Nothing`] is a kill.

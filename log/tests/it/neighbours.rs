@@ -119,6 +119,7 @@ fn a_log_keeps_the_files_of_its_program() {
     for (offset, ending) in files {
         fs::write(dir.path().join(format!("{offset:020}.{ending}")), contents((offset, ending))).unwrap();
     }
+    fs::write(dir.path().join("notes.swap"), "notes").unwrap();
     log.roll(None).unwrap();
     fill(&log, 10);
     log.roll(None).unwrap();
@@ -132,6 +133,7 @@ fn a_log_keeps_the_files_of_its_program() {
         assert!(found.contains(&contents(file)), "{file:?} is not among {:?}", names(dir.path()));
     }
     assert!(dir.path().join(format!("{:020}.snapshot", 5)).exists());
+    assert!(dir.path().join("notes.swap").exists());
 }
 
 #[test]

@@ -162,8 +162,8 @@ impl Driver {
                 self.log.take().unwrap().close()?;
                 self.durable = self.end;
 
-                // A close records itself only if the disk has room for the indexes.
-                self.check_copies(machine, !machine.may_be_full());
+                // A close without space or descriptors cannot record itself.
+                self.check_copies(machine, !machine.may_be_short());
             }
             4..=6 => {
                 log.flush()?;

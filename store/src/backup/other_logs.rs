@@ -21,6 +21,9 @@ const NAMED_MAX: usize = 10;
 
 /// Fails if the data directory `root` has a log that is not in `cut`, which was taken from its files.
 pub fn check_no_other_logs(backend: &dyn Backend, root: &Path, cut: &Cut) -> Result<()> {
+    let snapshot = DirSnapshot::load(backend, root)?;
+    let left_over = snapshot.left_over_names();
+
     check(backend, root, &|partition| {
         if cut.partitions.contains_key(partition) || cut.unreadable.contains_key(partition) {
             return true;
@@ -28,7 +31,8 @@ pub fn check_no_other_logs(backend: &dyn Backend, root: &Path, cut: &Cut) -> Res
 
         // Any other partition is newer than the cut, or is being deleted.
         let folder = root.join(partition.to_string());
-        check_topic_name(&partition.topic).is_ok() && !has_own_checkpoint(backend, &folder)
+        let is_left_over = left_over.contains(&&*partition.to_string());
+        check_topic_name(&partition.topic).is_ok() && !is_left_over && !has_own_checkpoint(backend, &folder)
     })
 }
 
@@ -82,8 +86,9 @@ fn is_foreign(backend: &dyn Backend, root: &Path, partition: &TopicPartition) ->
     let is_listed = topic.is_some_and(|topic| partition.partition < topic.partitions);
     let folders = snapshot.folders().map_err(Error::storage)?;
     let is_removed = folders.iter().any(|one| one.path == folder && one.state == FolderState::Deleted);
+    let is_left_over = snapshot.left_over_names().contains(&&*partition.to_string());
     let is_deleted = id.flatten().is_some_and(|id| snapshot.has_deleted(id));
-    if is_listed || is_removed || is_deleted {
+    if is_listed || (is_removed && !is_left_over) || is_deleted {
         return Ok(false);
     }
 

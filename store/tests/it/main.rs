@@ -10,6 +10,7 @@ mod consumer;
 mod containers;
 mod conveniences;
 mod copies;
+mod copy_over;
 mod deletion;
 mod disk_full;
 mod dormant;

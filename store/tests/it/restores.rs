@@ -5,11 +5,14 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
+use kseg_io_backends::{Loss, PowerLoss};
 use kseg_repair::{Severity, Verifier};
 use kseg_store::{Partition, Record, Store, TopicConfig};
 use tempfile::TempDir;
 
+use crate::copy_over::copied_over;
 use crate::real_store::{open, open_read_only};
 
 /// The offsets and the values of each partition.
@@ -135,7 +138,7 @@ fn check_all_orders(flag: &str, idle: u32, changes: &[(&str, Change)]) {
 
         let store = open(trial.path("data")).unwrap();
         change(&store);
-        store.flush_to_segments().unwrap();
+        orders(&store).append(Record::new("only in the journal")).unwrap().wait().unwrap();
         trial.copy("-a", "data", "killed");
         store.close().unwrap();
 
@@ -214,4 +217,70 @@ fn a_removed_lock_file_admits_no_second_store() {
 
     store.close().unwrap();
     assert_eq!(orders(&open(trial.path("data")).unwrap()).end_offset(), 30);
+}
+
+#[test]
+fn a_restore_undoes_a_deletion_that_was_killed_at_any_call() {
+    let closed = Arc::new(PowerLoss::new());
+    let store = crate::topics::open(closed.clone());
+    fill(&orders(&store), 2);
+    let expected = contents(&store);
+    store.close().unwrap();
+
+    for calls in 0.. {
+        let disk = Arc::new(closed.after(Loss::Nothing));
+        let store = crate::topics::open(disk.clone());
+        disk.cut_at(disk.calls() + calls);
+        let is_done = store.delete_topic("orders").is_ok();
+
+        let restored = crate::topics::open(copied_over(&closed, &disk, Path::new("/data")));
+        assert_eq!(contents(&restored), expected, "killed after {calls} calls");
+        if is_done {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_backup_of_a_restored_store_ignores_the_journal_of_its_crash() {
+    let (trial, store) = Trial::new(1);
+    store.backup(trial.path("backup")).unwrap();
+    let expected = contents(&store);
+    orders(&store).append(Record::new("discarded")).unwrap().wait().unwrap();
+    orders(&store).delete_before(31).unwrap();
+    trial.copy("-a", "data", "killed");
+
+    trial.copy("-a", "backup", "killed");
+    open_read_only(trial.path("killed")).unwrap().backup(trial.path("next"), |_, _| {}).unwrap();
+    assert_eq!(read_only(&trial.path("next")), expected);
+}
+
+#[test]
+fn a_kill_after_a_restore_hides_no_record_of_an_unused_topic() {
+    let (trial, store) = Trial::new(64);
+    store.close().unwrap();
+    trial.copy("-a", "data", "earlier");
+
+    let store = open(trial.path("data")).unwrap();
+    CHANGES[1].1(&store);
+    store.delete_topic("idle").unwrap();
+    store.close().unwrap();
+    trial.copy("-r", "earlier", "data");
+
+    let _unused = open(trial.path("data")).unwrap();
+    trial.copy("-a", "data", "killed");
+    assert_eq!(contents(&open(trial.path("killed")).unwrap()), read_only(&trial.path("earlier")));
+}
+
+#[test]
+fn a_change_of_modes_does_not_make_a_moved_folder_left_over() {
+    let (trial, store) = Trial::new(1);
+    store.close().unwrap();
+    let other = open(trial.path("other")).unwrap();
+    fill(&other.topic("moved").unwrap().partition(0).unwrap(), 3);
+    other.close().unwrap();
+
+    trial.copy("-r", "other/moved-0", "data/moved-0");
+    assert!(Command::new("chmod").args(["-R", "o-rwx"]).arg(trial.path("data")).status().unwrap().success());
+    assert_eq!(contents(&open(trial.path("data")).unwrap())["moved-0"].0, 0..3);
 }

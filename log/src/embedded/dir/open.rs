@@ -27,6 +27,7 @@ use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::OnGap;
 use crate::kafka::dir_shared::settings::DirSettings;
 use crate::own_files::STATE;
+use crate::own_files::{MANIFEST, TOPICS};
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::removals::Removals;
 use crate::sync::Mutex;
@@ -58,8 +59,9 @@ impl LogDir {
     pub(crate) fn open_protected(path: &Path, options: LogDirOptions) -> Result<LogDir> {
         let mut options = LogDirOptions { protect_durable_records: true, sync_before_roll: true, ..options };
         let mut opening = Opening::new(Mode::Replica, &mut options);
+        let has = |name| options.backend.names().stat(&path.join(name)).is_ok_and(|stat| stat.is_some());
+        opening.visits_standalone_logs = !has(TOPICS) && !has(MANIFEST);
         // A standalone log has its own evidence, and would not update a manifest.
-        opening.visits_standalone_logs = true;
         opening.keeps_manifest = !has_standalone_log(&*options.backend, path)?;
 
         let locked = LogDir::prepare_with(path, options, opening, dir_lock::lock)?;

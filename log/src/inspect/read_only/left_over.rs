@@ -89,7 +89,12 @@ impl ClosedFolder {
         // The swap of a broker may have removed a segment, which only a log without gaps would show.
         let claim = match !is_contiguous && entries.iter().any(is_swap) {
             true => PartitionClaim { offsets, segments: None },
-            false => PartitionClaim::of_files(offsets, &segments),
+            false => {
+                // A segment can also start inside one whose records are all deleted.
+                let first = segments.first().map_or(offsets.start, |first| first.0.min(offsets.start));
+                let all = PartitionClaim::of_files(first..offsets.end, &segments);
+                PartitionClaim { offsets, ..all }
+            }
         };
         Ok(Some(ClosedFolder { claim, is_contiguous }))
     }
@@ -314,7 +319,8 @@ fn is_intact_until(backend: &dyn Backend, file: &SegmentFile, end: Offset) -> Re
 }
 
 fn is_swap(entry: &Entry) -> bool {
-    entry.name.as_encoded_bytes().ends_with(b".swap")
+    let name = entry.name.as_encoded_bytes();
+    name.ends_with(b".swap") && name.get(..20).is_some_and(|offset| offset.iter().all(u8::is_ascii_digit))
 }
 
 fn has(entries: &[Entry], name: &str) -> bool {

@@ -7,9 +7,10 @@ use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::{
     CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS,
 };
-use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
+use kseg_format::metadata_files::{CleanShutdown, MetaProperties, PartitionMetadata};
 use kseg_io_backends::{Backend, IoError};
 
+use super::snapshot::DirSnapshot;
 use crate::error::Result;
 use crate::error::class::is_permission_denied;
 use crate::files::dir_lock::LOCK;
@@ -39,6 +40,27 @@ pub fn has_own_checkpoint(backend: &dyn Backend, dir: &Path) -> bool {
 /// Returns whether `dir` has its own checkpoint, and is not a partition's folder in a data directory.
 pub fn is_lone_log(backend: &dyn Backend, dir: &Path) -> bool {
     has_own_checkpoint(backend, dir) && matches!(data_dir_of(backend, &named_path(backend, dir)), Ok(None))
+}
+
+/// Returns whether the folder `name` in a data directory is a standalone log, although it has the name of a partition.
+///
+/// # Errors
+/// Fails if the directory's files cannot be read.
+pub fn has_standalone_log(backend: &dyn Backend, snapshot: &DirSnapshot, name: &str) -> Result<bool> {
+    let Ok((partition, DirKind::Current)) = parse_dir_name(name) else { return Ok(false) };
+    let topic = snapshot.valid_topics()?.0.get(&partition.topic);
+    let is_listed = topic.is_some_and(|topic| partition.partition < topic.partitions)
+        || snapshot.claim(&partition).is_some()
+        || snapshot.checkpointed(RECOVERY_POINTS, &partition).is_some();
+    // A cluster decides which folders are its partitions.
+    if (is_listed && name == partition.to_string()) || snapshot.has_file(MetaProperties::FILE_NAME) {
+        return Ok(false);
+    }
+
+    // A log that is being created has its lock before its checkpoint.
+    let (names, folder) = (backend.names(), snapshot.root().join(name));
+    let lacks_id = matches!(names.stat(&folder.join(PartitionMetadata::FILE_NAME)), Ok(None));
+    Ok(lacks_id && (has_own_checkpoint(backend, &folder) || names.is_locked(&folder)))
 }
 
 /// Returns the parent of `folder` if that is a data directory, and `folder` has the name of one of its partitions.

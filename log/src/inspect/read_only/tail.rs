@@ -17,6 +17,7 @@ use kseg_journal::{Event, Follower, Location, Mark};
 
 use super::event::{ReadError, Result};
 use super::journal::{DamagedFrames, Hidden, PendingFile, PlacedCoverage, key, locate};
+use super::snapshot::copied::has_left_over_journal;
 use crate::files::chunk::Chunk;
 use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
@@ -65,6 +66,10 @@ impl JournalIndex {
         root: &Path,
         mut each: impl FnMut(Key),
     ) -> Result<(), IoError> {
+        if has_left_over_journal(backend, root)? {
+            return Ok(());
+        }
+
         let discards = self.follower.discards();
         let polled = self.follower.poll_until_damage(backend, root, |entry, location| {
             add_entry(&mut self.partitions, entry, location, &mut each);
@@ -210,7 +215,8 @@ impl JournalView {
     ) -> Result<Polled, IoError> {
         let mut index = self.index.lock();
         index.poll_with_losses(backend, &self.root, reached)?;
-        if index.partitions.is_empty() && index.damage.is_empty() {
+        let is_empty = index.partitions.is_empty() && index.damage.is_empty();
+        if is_empty || has_left_over_journal(backend, &self.root)? {
             return Ok(Polled::default());
         }
         let Some(key) = key(backend, folder)? else { return Ok(Polled::default()) };

@@ -1,21 +1,20 @@
 //! The standalone logs in a data directory whose names look like those of partitions.
 //!
 //! Such a folder has its own checkpoint, and neither a topic id nor an entry in the directory's files. Its program expects it at
-//! that path with its own settings, so the directory never opens, renames or deletes it. Only the tool opens it, on request.
+//! that path with its own settings, so the directory never opens, renames or deletes it. Only the tool opens it, on request,
+//! and only in a parent that has no topics of its own.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
 use kseg_format::TopicPartition;
-use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
-use kseg_format::metadata_files::{MetaProperties, PartitionMetadata};
 use kseg_io_backends::{Backend, Kind};
 
 use crate::error::{Error, Result};
-use crate::inspect::read_only::lone::{DATA_DIR_FILES, has_own_checkpoint};
+use crate::inspect::read_only::lone::{DATA_DIR_FILES, has_standalone_log};
 use crate::inspect::read_only::snapshot::DirSnapshot;
-use crate::kafka::topic_name::{DirKind, parse_dir_name};
+use crate::kafka::topic_name::parse_dir_name;
 
 /// The names of the folders.
 #[derive(Debug, Default)]
@@ -31,16 +30,10 @@ impl StandaloneLogs {
         let mut found = StandaloneLogs { names: BTreeSet::new(), are_visited };
         let entries = snapshot.entries()?;
         let has = |name: &str| entries.binary_search_by(|entry| (*entry.name).cmp(name.as_ref())).is_ok();
-        // A cluster decides which folders are its partitions.
-        if has(MetaProperties::FILE_NAME) {
-            return Ok(found);
-        }
 
         let folders = entries.iter().filter(|entry| entry.kind == Kind::Dir);
         for name in folders.filter_map(|entry| entry.name.to_str()) {
-            let Ok((partition, DirKind::Current)) = parse_dir_name(name) else { continue };
-            let is_known = is_listed(snapshot, &partition)? && name == partition.to_string();
-            if !is_known && is_standalone(backend, &snapshot.root().join(name)) {
+            if has_standalone_log(backend, snapshot, name)? {
                 found.names.insert(name.to_owned());
             }
         }
@@ -82,21 +75,6 @@ impl StandaloneLogs {
             None => Ok(()),
         }
     }
-}
-
-fn is_listed(snapshot: &DirSnapshot, partition: &TopicPartition) -> Result<bool> {
-    if snapshot.claim(partition).is_some() || snapshot.checkpointed(RECOVERY_POINTS, partition).is_some() {
-        return Ok(true);
-    }
-    let topic = snapshot.valid_topics()?.0.get(&partition.topic);
-    Ok(topic.is_some_and(|topic| partition.partition < topic.partitions))
-}
-
-fn is_standalone(backend: &dyn Backend, folder: &Path) -> bool {
-    let names = backend.names();
-    // A log that is being created has its lock before its checkpoint.
-    matches!(names.stat(&folder.join(PartitionMetadata::FILE_NAME)), Ok(None))
-        && (has_own_checkpoint(backend, folder) || names.is_locked(folder))
 }
 
 fn refusal(folder: &Path) -> Error {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use crate::inspect::read_only::snapshot::copied::has_left_over_journal;
 use kseg_format::{Batch, Offset, Uuid};
 use kseg_io_backends::{Backend, IoError};
 use kseg_journal::Event;
@@ -38,6 +39,10 @@ impl Backlog {
 
     /// Adds the entries of the journal in `root`.
     pub fn read_journal(&mut self, backend: &dyn Backend, root: &Path) -> Result<(), IoError> {
+        if has_left_over_journal(backend, root)? {
+            return Ok(());
+        }
+
         let replayed = kseg_journal::replay(backend, root, |event| {
             self.is_intact &= !matches!(event, Event::Damage { .. });
             let Event::Entry(mut entry) = event else { return Ok(()) };

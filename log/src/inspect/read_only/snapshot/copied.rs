@@ -10,12 +10,14 @@
 //! folder that they do not expose stays as it is.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use kseg_format::checkpoint::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Offset, TopicPartition};
-use kseg_io_backends::{Backend, Stat};
+use kseg_io_backends::{Backend, IoError, Stat};
 use kseg_journal::internal::{CLAIM_NAME, FILE_NAMES};
 
 use super::files::Files;
@@ -46,7 +48,26 @@ pub(super) fn has_other_run(files: &Files, stored: &Stored) -> Result<bool> {
         let is_same = topics.0.len() == manifest.topics.len() && topics.0.iter().all(is_claimed);
         !is_same && manifest.outdated_topics.is_none() && log.outdated_checksum().is_some()
     });
-    Ok(has_later_seal || has_journal || has_other_topics)
+    let names = files.entries()?.iter().filter_map(|entry| entry.name.to_str());
+    let has_deletion = names.into_iter().any(|name| is_deletion_in(manifest, name));
+    Ok(has_later_seal || has_journal || has_other_topics || has_deletion)
+}
+
+/// Returns whether `name` marks the deletion of a topic that `manifest` has.
+fn is_deletion_in(manifest: &Manifest, name: &str) -> bool {
+    let mut topics = manifest.topics.keys().chain(manifest.partitions.keys().map(|one| &one.topic));
+    deletion_marker::is_marker(name) && topics.any(|topic| deletion_marker::marks(name, topic))
+}
+
+/// Returns whether the journal in `root` belongs to another moment than the closed state there.
+pub(crate) fn has_left_over_journal(backend: &dyn Backend, root: &Path) -> Result<bool, IoError> {
+    let is_closed = backend.names().stat(&root.join(CleanShutdown::FILE_NAME))?.is_some();
+    if !is_closed || !kseg_journal::exists(backend, root)? {
+        return Ok(false);
+    }
+
+    // Every reader loads the snapshot too, and reports its errors.
+    Ok(DirSnapshot::load(backend, root).is_ok_and(|snapshot| snapshot.has_foreign_journal()))
 }
 
 /// Returns `claim` if it lists the segments of a closed log, and the log's checkpointed `start` and `end` are not ahead of it.
@@ -101,8 +122,10 @@ impl DirSnapshot {
         };
         let is_unopened_backup = self.files.has(BACKUP_MANIFEST)
             && seal::parse(self.marker(), &[]) == Some(CopyManifest::SEQUENCE);
-        // The shutdown of a store changes the directory after it has written the marker.
-        let is_overwritten = self.stored.manifest.is_store && marker.modified > root.modified;
+        // The shutdown of a store writes the manifest, then creates the marker, and then changes the directory.
+        let closed_at = marker.created.unwrap_or(root.modified);
+        let manifest = self.files.manifest.stamp.stat().filter(|_| self.stored.manifest.is_store);
+        let is_overwritten = manifest.is_some_and(|manifest| manifest.modified > closed_at);
 
         self.state == DirState::CopyOverOpen
             || self.stored.is_damaged
@@ -149,7 +172,7 @@ impl DirSnapshot {
         let [Some(own), Some(copied), Some(marker)] = stamps.map(|stamp| stamp.stat()) else {
             return Ok(false);
         };
-        if changed(own) > changed(copied) {
+        if changed(own) > changed(copied).min(changed(marker)) {
             return Ok(false);
         }
 
@@ -175,10 +198,7 @@ impl DirSnapshot {
         let manifest = &self.stored.manifest;
         let is_unfinished = |name: &&str| {
             let is_pending = name.starts_with(PENDING_PREFIX) && manifest.unresolved.is_empty();
-            let mut topics = manifest.topics.keys().chain(manifest.partitions.keys().map(|one| &one.topic));
-            let is_deletion =
-                deletion_marker::is_marker(name) && topics.any(|topic| deletion_marker::marks(name, topic));
-            (is_pending && !name.contains(".cut")) || is_deletion
+            (is_pending && !name.contains(".cut")) || is_deletion_in(manifest, name)
         };
         let entries = self.files.entries().unwrap_or_default();
         names.extend(entries.iter().filter_map(|entry| entry.name.to_str()).filter(is_unfinished));
@@ -190,6 +210,10 @@ impl DirSnapshot {
             names.push(TOPIC_CHANGES);
         }
         names
+    }
+
+    pub(crate) fn has_file(&self, name: &str) -> bool {
+        self.files.has(name)
     }
 
     /// Returns whether the directory's journal files belong to another moment, or to a `Journaled`.
@@ -211,7 +235,8 @@ impl DirSnapshot {
 
 /// Returns whether a copy has set the modification time of a file that its writer never changes.
 fn has_preserved_time(file: Stat) -> bool {
-    changed(file) != file.modified
+    // A change of the owner or the mode affects only the change time.
+    file.created.unwrap_or(changed(file)) > file.modified
 }
 
 fn changed(file: Stat) -> SystemTime {

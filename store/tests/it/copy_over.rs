@@ -1,0 +1,1 @@
+../../../io-backends/tests/support/copy_over.rs
