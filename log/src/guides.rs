@@ -8,6 +8,7 @@
 #[doc = "[io-backends]: #file 'io-backends/README.md in the repository'"]
 #[doc = "[journal]: #file 'journal/README.md in the repository'"]
 #[doc = "[operating#lost-files]: #file 'docs/operating.md in the repository'"]
+#[doc = "[operating#plain-copies]: #file 'docs/operating.md in the repository'"]
 #[doc = "[repair]: #file 'docs/repair.md in the repository'"]
 #[doc = "[repair-crate]: #file 'repair/README.md in the repository'"]
 #[doc = "[replication]: crate::guides::replication"]

@@ -49,6 +49,8 @@ const STORE_TESTS: &[&str] = &[
     "positions::truncation_is_reported",
     "read_async::a_cached_record",
     "read_only::lists_reads_and_follows",
+    "restores::a_copy_replaces",
+    "restores::an_older_log_start",
     "signals::",
     "transactions::crashes::a_processor_copies_each_record_once_across_kills",
     "transactions::isolation::a_transaction_without_descriptors",
