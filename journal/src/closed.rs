@@ -119,32 +119,34 @@ impl<'a> ClosedJournal<'a> {
 
     /// Renames the files to `.cut` files, in place of earlier ones, and returns their paths. The journal must be obsolete.
     pub(crate) fn set_aside(self) -> Result<Vec<PathBuf>, IoError> {
-        let names = self.backend.names();
-        let mut saved = Vec::new();
+        let (backend, mut saved) = (self.backend, Vec::new());
 
-        // The first file goes last, because its lock excludes other writers.
-        for LockedFile { path, .. } in self.files.iter().rev() {
-            let mut cut = path.clone();
+        self.remove_with(|path| {
+            let mut cut = path.to_owned();
             cut.as_mut_os_string().push(".cut");
 
-            let has_entries = match Opened::at(self.backend, path)? {
+            let has_entries = match Opened::at(backend, path)? {
                 Opened::Absent => false,
                 Opened::Valid(reader) => reader.last_frame()?.end > BLOCK as u64,
                 Opened::Damaged => true,
             };
-            if has_entries && if_space(names.rename(path, &cut))?.is_some() {
+            if has_entries && if_space(backend.names().rename(path, &cut))?.is_some() {
                 saved.push(cut);
-            } else {
-                names.remove(path)?;
+                return Ok(());
             }
-        }
-
-        names.sync_dir(self.dir)?;
+            backend.names().remove(path).map(drop)
+        })?;
         Ok(saved)
     }
 
     /// Removes the files, the older entries first. Replaying only those would undo the newer ones.
     pub(crate) fn remove(self) -> Result<(), IoError> {
+        let names = self.backend.names();
+        self.remove_with(|path| names.remove(path).map(drop))
+    }
+
+    /// Works like [`remove`](Self::remove), and calls `dispose` to take each file away from its path.
+    fn remove_with(self, mut dispose: impl FnMut(&Path) -> Result<(), IoError>) -> Result<(), IoError> {
         let names = self.backend.names();
         let mut order = Vec::new();
         for locked in &self.files {
@@ -171,14 +173,14 @@ impl<'a> ClosedJournal<'a> {
             if keeps_extent && if_space(names.rename(&last.path, &first.path))?.is_some() {
                 last_path = Some(&first.path);
             } else {
-                names.remove(&first.path)?;
+                dispose(&first.path)?;
             }
         }
 
         // These syncs also cover the steps of an interrupted call.
         if let Some(path) = last_path {
             names.sync_dir(self.dir)?;
-            names.remove(path)?;
+            dispose(path)?;
         }
         drop(self.files);
 

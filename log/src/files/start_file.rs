@@ -27,6 +27,8 @@ pub(crate) struct Stored {
     pub(crate) lines: [Option<Offset>; 2],
     /// Whether this process has synced the file and its name.
     pub(crate) synced: bool,
+    /// Whether a failed call may have left a higher offset in the file.
+    pub(crate) is_in_doubt: bool,
 }
 
 impl StartFile {
@@ -38,7 +40,7 @@ impl StartFile {
                 .chunks(LINE_BYTES)
                 .zip(lines)
                 .all(|(line, offset)| offset.is_some() || line.trim_ascii().is_empty());
-        Ok(StartFile { stored: Mutex::new(Stored { lines, synced: false }), was_valid })
+        Ok(StartFile { stored: Mutex::new(Stored { lines, synced: false, is_in_doubt: false }), was_valid })
     }
 
     /// Durably stores `start` for the closed log in `dir`.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use kseg_io_backends::{Loss, PowerLoss};
+use kseg_io_backends::{Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_repair::{Severity, Verifier};
 use kseg_store::{Partition, Record, Store, TopicConfig};
 use tempfile::TempDir;
@@ -283,4 +283,20 @@ fn a_change_of_modes_does_not_make_a_moved_folder_left_over() {
     trial.copy("-r", "other/moved-0", "data/moved-0");
     assert!(Command::new("chmod").args(["-R", "o-rwx"]).arg(trial.path("data")).status().unwrap().success());
     assert_eq!(contents(&open(trial.path("data")).unwrap())["moved-0"].0, 0..3);
+}
+
+#[test]
+fn a_failed_deletion_does_not_look_like_another_moment() {
+    let disk = Arc::new(Faulty::new(Arc::new(PowerLoss::new())));
+    let open = || crate::topics::builder(disk.clone()).journal_size(0).open("/data").unwrap();
+    let store = open();
+    fill(&orders(&store), 2);
+
+    disk.inject(Fault::on(Call::SyncDir).under("/data/orders-0").always().error(Fault::EMFILE));
+    orders(&store).delete_before(1).unwrap_err();
+    disk.clear();
+    store.close().unwrap();
+
+    let store = open();
+    assert_eq!((orders(&store).start_offset(), store.recovery().to_string()), (0, String::new()));
 }

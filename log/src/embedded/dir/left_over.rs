@@ -18,7 +18,7 @@ use crate::inspect::read_only::snapshot::{DirSnapshot, FolderState};
 use crate::kafka::dir::DirInner;
 use crate::kafka::dir::remove_in_place::move_partition_folder;
 use crate::kafka::topic_name::{DirKind, dir_name, parse_dir_name};
-use crate::own_files::{self, Place};
+use crate::own_files::{self, PENDING, Place, TOPIC_CHANGES};
 use crate::runtime::random::unique;
 
 /// Returns the paths of everything that is left over in a data directory, in the order for [`set_aside`].
@@ -26,6 +26,8 @@ use crate::runtime::random::unique;
 /// # Errors
 /// Fails if a file cannot be read. A folder without permission is skipped, because opening its log reports that.
 pub fn left_over_in_dir(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<Vec<PathBuf>> {
+    let is_over_other_run = snapshot.has_file(TOPIC_CHANGES) && snapshot.may_be_copied();
+
     let mut paths = Vec::new();
     for folder in snapshot.folders()? {
         let is_partition =
@@ -38,6 +40,14 @@ pub fn left_over_in_dir(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result
         match left_over_in(backend, &folder.path, claim.as_ref()) {
             Err(error) if is_permission_denied(&error) => {}
             found => paths.extend(found?),
+        }
+
+        let pending = folder.path.join(PENDING);
+        if is_over_other_run
+            && !paths.contains(&pending)
+            && matches!(backend.names().stat(&pending), Ok(Some(_)))
+        {
+            paths.push(pending);
         }
     }
 

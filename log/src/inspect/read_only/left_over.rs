@@ -17,7 +17,7 @@
 //! | An index or a producer snapshot | Its segment is left over, or its offset is after that end |
 //! | `kseg-log-start`, or a `kseg-state` in a data directory | Its log start is higher than the record's, and neither the first segment nor the leader epochs confirm it |
 //! | The files of an unfinished swap | The segments meet their claim, because a clean close leaves no swap |
-//! | Pending records | A segment is left over too |
+//! | Pending records | A segment is left over too, the log has no topic id, or its directory has the files of another run |
 //!
 //! [`copied`](super::snapshot::copied) has the rules for the folders and the shared files of a data directory.
 
@@ -171,7 +171,9 @@ pub(crate) fn take_all(
     }
 
     let mut left_over = take_own_unclaimed(backend, folder, claim, entries)?;
-    if !left_over.is_empty() {
+    // Only the replay of a journal leaves pending records to a closed log, and the journal needs a topic id.
+    let is_standalone = has(entries, STATE) && !has(entries, PartitionMetadata::FILE_NAME);
+    if !left_over.is_empty() || (is_standalone && claim.segments.is_some()) {
         names.push(PENDING);
     }
     left_over.extend(entries.extract_if(.., |entry| names.iter().any(|name| entry.name == *name)));

@@ -193,6 +193,16 @@ impl DirInner {
         Ok(())
     }
 
+    /// Writes `kseg-topics.json` even without topics, so that a copy of the closed directory replaces any later ones.
+    pub(super) fn ensure_topics_file(&self) -> Result<()> {
+        let mut config = self.config.lock();
+        let ConfigResolver { topics, change_log, .. } = &mut *config;
+        if !self.is_embedded() || change_log.has_topics_file() || !topics.0.is_empty() {
+            return Ok(());
+        }
+        change_log.create_topics_file(&*self.options.backend, &self.path, topics)
+    }
+
     pub(crate) fn save_config(&self, change: impl FnOnce(&mut ConfigResolver)) -> Result<()> {
         self.try_save_config(|config| {
             change(config);

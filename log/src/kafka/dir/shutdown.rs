@@ -194,6 +194,7 @@ impl DirInner {
         let is_sealed = self.clean && self.is_embedded() && hooks::manifest_seal(self).is_some();
         let lagging: &[_] = if is_sealed { &[RECOVERY_POINTS, HIGH_WATERMARKS] } else { &[] };
         self.write_checkpoints_with(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS], lagging)?;
+        self.ensure_topics_file()?;
         self.merge_topic_changes()?;
         let is_open = |partition: &TopicPartition| {
             logs.binary_search_by(|(open, _)| open.cmp(partition)).is_ok()

@@ -77,6 +77,7 @@ impl Log {
             let offsets = self.log_start_offset()..self.inner.log_end();
             first = first.and(self.inner.need_snapshot_at(writer, self.inner.replay_start(&offsets)));
             first = first.and(self.inner.settle_swap());
+            first = first.and(self.inner.settle_start_file());
             first = first.and(self.inner.write_new_epochs());
             first = first.and(self.save_settings_for_close());
             // The flush after a roll or a recovery may not have run yet.

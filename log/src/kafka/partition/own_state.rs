@@ -161,7 +161,7 @@ impl Inner {
     }
 
     /// Turns a full disk into a background error. The caller must still be able to open the log and free space.
-    fn tolerate_full_disk(&self, written: Result<()>) -> Result<()> {
+    pub(super) fn tolerate_full_disk(&self, written: Result<()>) -> Result<()> {
         if written.as_ref().is_err_and(|error| error.is_disk_full()) {
             self.background_errors.note("checkpoint", written);
             return Ok(());

@@ -25,6 +25,7 @@ impl Inner {
         }
 
         let path = self.dir.join(LOG_START);
+        stored.is_in_doubt = true;
         if let Err(error) = names.write(&path, lines.map(print).concat().as_bytes(), true) {
             // An empty file would look damaged.
             if error.verdict() == Verdict::NoSpace && stored.offset().is_none() {
@@ -35,7 +36,7 @@ impl Inner {
         if !stored.synced {
             names.sync_dir(&self.dir)?;
         }
-        *stored = Stored { lines, synced: true };
+        *stored = Stored { lines, synced: true, is_in_doubt: false };
         Ok(())
     }
 
@@ -45,13 +46,28 @@ impl Inner {
         let lines = [stored.offset().max(Some(offset)), None];
 
         self.recycle(spare, &self.dir.join(LOG_START), lines.map(print).concat().as_bytes())?;
-        *stored = Stored { lines, synced: true };
+        *stored = Stored { lines, synced: true, is_in_doubt: false };
         Ok(())
     }
 
     /// Makes the stored offset durable. After a crash or a failed sync, it may be only in the page cache.
     pub(crate) fn persist_start_file(&self) -> Result<()> {
         self.start_file.offset().map_or(Ok(()), |offset| self.raise_start_file(offset))
+    }
+
+    /// Takes back the offset of a failed deletion, which the record of the close would not vouch for.
+    pub(super) fn settle_start_file(&self) -> Result<()> {
+        let (stored, names) = (self.start_file.stored.lock(), self.backend.names());
+        if !stored.is_in_doubt {
+            return Ok(());
+        }
+
+        let path = self.dir.join(LOG_START);
+        let restored = match stored.offset() {
+            Some(_) => names.write(&path, stored.lines.map(print).concat().as_bytes(), true),
+            None => names.remove(&path).and_then(|_| names.sync_dir(&self.dir)),
+        };
+        self.tolerate_full_disk(restored.map_err(Into::into))
     }
 
     /// Lowers the stored offset if the log ends below it. Any other offset above the log start is a deletion in progress.
@@ -64,7 +80,7 @@ impl Inner {
         let (mut stored, start) = (self.start_file.stored.lock(), self.marks().log_start);
         if stored.offset() > Some(start) {
             StartFile::create(&*self.backend, &self.dir, start)?;
-            *stored = Stored { lines: [Some(start), None], synced: true };
+            *stored = Stored { lines: [Some(start), None], synced: true, is_in_doubt: false };
             self.deleted.forget();
         }
         Ok(())

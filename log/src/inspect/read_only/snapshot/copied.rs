@@ -236,7 +236,7 @@ impl DirSnapshot {
 /// Returns whether a copy has set the modification time of a file that its writer never changes.
 fn has_preserved_time(file: Stat) -> bool {
     // A change of the owner or the mode affects only the change time.
-    file.created.unwrap_or(changed(file)) > file.modified
+    file.created.map_or(changed(file) != file.modified, |created| created > file.modified)
 }
 
 fn changed(file: Stat) -> SystemTime {
