@@ -184,7 +184,8 @@ impl DirSnapshot {
         let Some(id) = id else { return Ok(!has_own_checkpoint(backend, &folder.path)) };
 
         // The tool lists only the partitions that it opens, so the closed state can have a foreign folder of its own.
-        let is_of_closed_state = has_preserved_time(marker) && own.modified <= copied.modified;
+        let was_copied = has_preserved_time(marker) && changed(own) != own.modified;
+        let is_of_closed_state = was_copied && own.modified <= copied.modified;
         Ok(manifest.deleted.contains(&id) || !is_of_closed_state)
     }
 
