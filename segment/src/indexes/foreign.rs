@@ -39,7 +39,8 @@ pub fn is_foreign_index(backend: &dyn Backend, path: &Path, kind: FileKind) -> R
     };
     let is_blank = sample.iter().all(|&byte| byte == 0);
     let has_own_size = file.len()? % entry_len as u64 == 0;
-    Ok(!is_blank && !(has_own_entries && has_own_size && !entries.is_empty()))
+    let is_own = has_own_entries && has_own_size && !entries.is_empty();
+    Ok(!is_blank && !is_own)
 }
 
 /// Renames the file at `path` to a `.cut` file if it is [foreign](is_foreign_index).
