@@ -24,6 +24,8 @@ pub(crate) enum Symptom {
     PositionMovedBackUnreported,
     /// A reader in another process gets `Closed` for a topic that exists.
     ReaderFindsTopicDeleted,
+    /// A reader reports a batch as corrupt that no damage has reached.
+    UndamagedBatchIsCorrupt,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,6 +35,7 @@ pub(crate) enum Expected {
     CopyAcrossMerge,
     LostPositionReport,
     ChangedIdTakenForNewTopic,
+    TornWriteKept,
 }
 
 /// The events that can cause a known failure, since the store was last healthy.
@@ -42,6 +45,9 @@ pub(crate) struct Circumstances {
     has_emptied_manifest: bool,
     has_deleted_segment: bool,
     has_lost_power_in_recovery: bool,
+    pub(crate) has_lost_power: bool,
+    /// Whether the disk was full during a recovery after a power loss.
+    has_recovered_on_full_disk: bool,
 }
 
 impl Circumstances {
@@ -51,6 +57,8 @@ impl Circumstances {
         self.has_deleted_segment |= matches!(call, Call::Rename | Call::Remove)
             && path.extension().is_some_and(|ending| ending == "log");
         self.has_lost_power_in_recovery |= writer.loses_power && writer.is_recovering;
+        self.has_recovered_on_full_disk |=
+            self.has_lost_power && writer.is_recovering && writer.has_met_full_disk;
     }
 
     /// Returns the known failure that these events and the unrepaired `damage` cause, if it has this `symptom`.
@@ -73,6 +81,7 @@ impl Circumstances {
             Symptom::PositionMovedBackUnreported => {
                 (Expected::LostPositionReport, self.has_lost_power_in_recovery && !damage.is_empty())
             }
+            Symptom::UndamagedBatchIsCorrupt => (Expected::TornWriteKept, self.has_recovered_on_full_disk),
             Symptom::ReaderFindsTopicDeleted => {
                 let is_changed_id = |one: &Damage| is_flip(one) && one.path.ends_with("partition.metadata");
                 (Expected::ChangedIdTakenForNewTopic, damage.iter().any(is_changed_id))
@@ -112,6 +121,9 @@ mod tests {
         (writer.loses_power, writer.is_recovering) = (true, true);
         let interrupted = after(Call::Write, writer);
 
+        let mut recovered = Circumstances { has_lost_power: true, ..Circumstances::default() };
+        recovered.note_call(Call::Write, Path::new(SEGMENT), writer);
+
         let flip = |path, at| Damage::of_flip(path, at);
         let cases = [
             (
@@ -132,6 +144,8 @@ mod tests {
             (PositionMovedBackUnreported, full, vec![flip(SEGMENT, 30)], None),
             (ReaderFindsTopicDeleted, calm, vec![flip(ID_FILE, 21)], Some(ChangedIdTakenForNewTopic)),
             (ReaderFindsTopicDeleted, calm, vec![flip(SEGMENT, 30)], None),
+            (UndamagedBatchIsCorrupt, recovered, vec![], Some(TornWriteKept)),
+            (UndamagedBatchIsCorrupt, full, vec![], None),
         ];
 
         for (index, (symptom, circumstances, damage, expected)) in cases.into_iter().enumerate() {

@@ -373,6 +373,7 @@ impl Run {
             Some(Fullness::CopyOnWrite(_)) | None => {}
         }
         host.disk = disk;
+        host.circumstances.has_lost_power = true;
         host.has_reserve = false;
         host.has_unsaved_pages = false;
     }

@@ -8,12 +8,13 @@ use kseg_store::StoredRecord;
 use super::{Admission, CONSUMERS, Change, Effect, Oracle, Place, Settings, Tick, Written};
 
 use crate::excuses::Excuse;
+use crate::expected::Symptom;
 use crate::plan::DAY;
 use crate::records::number_of;
 use crate::run::{Checked, Rule, require};
 
-/// The size of the largest batch that combines the records of several calls.
-const COMBINED_BATCH_MAX: u64 = 32 << 10;
+/// The size of the largest batch that combines the records of several calls. It is the driver's largest `batch_size`.
+const COMBINED_BATCH_MAX: u64 = 64 << 10;
 
 /// The result of reading a partition.
 #[derive(Default)]
@@ -216,8 +217,8 @@ impl Oracle {
             if view.records.binary_search_by_key(&offset, StoredRecord::offset).is_ok() {
                 continue;
             }
-            if view.skipped.iter().any(|skipped| skipped.contains(&offset)) && self.can_destroy(place, offset)
-            {
+            let is_reported = view.skipped.iter().any(|skipped| skipped.contains(&offset));
+            if is_reported && self.can_destroy(place, offset) {
                 continue;
             }
             // Without a claim, a lost segment looks like the work of a compaction.
@@ -226,7 +227,7 @@ impl Oracle {
                 && self.can_destroy(place, offset)
                 && self.has_lost_file(place);
             require!(
-                Records,
+                Records => is_reported.then_some(Symptom::UndamagedBatchIsCorrupt),
                 self.may_be_missing(place, offset) || self.excuses_unclaimed(is_unnoticed),
                 "{place}: offset {offset} is missing; damaged: {}",
                 self.can_destroy(place, offset)
