@@ -202,8 +202,10 @@ fn take_own_unclaimed(
     claim: &PartitionClaim,
     entries: &mut Vec<Entry>,
 ) -> Result<Vec<Entry>> {
+    let completed = with_last_segment(backend, folder, claim, entries)?;
+
     let mut own = Vec::new();
-    for entry in take_unclaimed(claim, entries) {
+    for entry in take_unclaimed(completed.as_ref().unwrap_or(claim), entries) {
         let kind = entry.name.to_str().and_then(parse_padded_name).map(|file| file.kind);
         let is_foreign = match kind {
             Some(FileKind::Snapshot) => entry.len > 0 && entry.len % ENTRY_LEN as u64 != HEADER_LEN as u64,
@@ -214,6 +216,33 @@ fn take_own_unclaimed(
         if is_foreign { entries.push(entry) } else { own.push(entry) }
     }
     Ok(own)
+}
+
+/// Returns the `claim` of a log without readable records with its last segment, if several of the `entries` could be that one.
+fn with_last_segment(
+    backend: &dyn Backend,
+    folder: &Path,
+    claim: &PartitionClaim,
+    entries: &[Entry],
+) -> Result<Option<PartitionClaim>> {
+    let (sizes, end) = (segment_sizes(entries), claim.offsets.end);
+    let is_empty = claim.segments.as_ref().is_some_and(Vec::is_empty);
+    if !is_empty || sizes.get(&end) == Some(&0) || sizes.range(..end).count() < 2 {
+        return Ok(None);
+    }
+
+    for (&base, &size) in sizes.range(..end).rev() {
+        let path = folder.join(file_name(base, FileKind::Log, Suffix::None));
+        match end_of(backend, &SegmentFile { base, next_base: None, path, size }) {
+            Ok(reached) if reached == end => {
+                return Ok(Some(PartitionClaim::of_files(base..end, &[(base, size)])));
+            }
+            // A writer has opened the log since it was listed.
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
+            _ => {}
+        }
+    }
+    Ok(None)
 }
 
 /// Removes and returns the files of the segments that `claim` does not list, if all the listed ones have their sizes.

@@ -161,10 +161,11 @@ impl DirSnapshot {
             Some(TopicClaim::Exact(topic)) => partition.partition < topic.partitions,
             claim => claim.is_some(),
         };
-        let is_listed = is_registered
+        let is_checkpointed = self.checkpointed(RECOVERY_POINTS, partition).is_some();
+        if is_registered
             || manifest.partitions.contains_key(partition)
-            || self.checkpointed(RECOVERY_POINTS, partition).is_some();
-        if is_listed {
+            || (is_checkpointed && !self.stored.is_sealed)
+        {
             return Ok(false);
         }
 
@@ -181,7 +182,8 @@ impl DirSnapshot {
             Err(_) => return Ok(false),
             Ok(id) => id,
         };
-        let Some(id) = id else { return Ok(!has_own_checkpoint(backend, &folder.path)) };
+        // The checkpoint can still have the entry of a deleted topic, so it speaks only for a folder without an id.
+        let Some(id) = id else { return Ok(!is_checkpointed && !has_own_checkpoint(backend, &folder.path)) };
 
         // The tool lists only the partitions that it opens, so the closed state can have a foreign folder of its own.
         let was_copied = has_preserved_time(marker) && changed(own) != own.modified;

@@ -84,7 +84,9 @@ impl Folder<'_> {
         let bases = BTreeSet::from_iter(
             files.iter().filter(|file| file.1.kind == FileKind::Log).map(|file| file.1.offset),
         );
-        let orphans = Vec::from_iter(files.extract_if(.., |file| !bases.contains(&file.1.offset)));
+        let orphans = Vec::from_iter(
+            files.extract_if(.., |file| file.1.suffix == Suffix::None && !bases.contains(&file.1.offset)),
+        );
         for orphan in orphans {
             let path = self.path(&orphan.0);
             if is_foreign_index(self.backend, &path, orphan.1.kind)? {
