@@ -157,6 +157,7 @@ pub(crate) const CORRECTED: &[(&str, &[u32])] = &[
     ("recover-clean-no-epochs", &[62]),
     ("recover-clean-no-snapshot-after-roll", &[63]),
     ("recover-crash-no-epochs", &[62]),
+    ("recover-leftovers", &[74]),
 ];
 
 /// Row 3: scenarios in which Kafka deletes the segments after the damage, and kseg saves them as `.cut` files.
