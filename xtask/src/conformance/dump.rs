@@ -50,8 +50,11 @@ const ERROR_PATTERNS: &[&str] = &[
 /// The prefix of scenarios with deliberately damaged files, at which the tool would stop.
 const DAMAGED: &str = "recover-";
 
-/// An old snapshot that its scenario overwrites with garbage. Kafka also leaves it in place after a clean shutdown.
-const GARBAGE_SNAPSHOT: &str = "recover-clean-garbage-snapshot/r-0/00000000000000000012.snapshot";
+/// The files that their scenarios fill with garbage, and that stay in place. Kafka leaves the first one too, but not the second (row 74).
+const GARBAGE_SNAPSHOTS: [&str; 2] = [
+    "recover-clean-garbage-snapshot/r-0/00000000000000000012.snapshot",
+    "recover-leftovers/l-0/00000000000000000003.snapshot",
+];
 
 /// Runs both tools on the files of the scenarios and reports all differences.
 pub(crate) fn run() -> Outcome {
@@ -75,7 +78,7 @@ pub(crate) fn run() -> Outcome {
     let mut tools = Tools { kseg, kafka: Oracle::start(&["dumps"])?, wrong: Vec::new() };
     for (whose, place) in [("kseg", &ours), ("Kafka", &theirs)] {
         let mut files = files(place)?;
-        files.retain(|file| !file.ends_with(GARBAGE_SNAPSHOT));
+        files.retain(|file| !GARBAGE_SNAPSHOTS.iter().any(|garbage| file.ends_with(garbage)));
         for way in OPTION_SETS {
             tools.compare(whose, &files, way)?;
         }
