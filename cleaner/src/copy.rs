@@ -67,7 +67,9 @@ impl Cleaner {
 
             let replaced = segments.split_off(..end).expect("the groups cover the segments");
             let last = &replaced[end - 1];
-            if let Some(gapless) = output.gapless.filter(|_| work.write) {
+            if let Some(gapless) = output.gapless
+                && work.write
+            {
                 writes.submit(WriteCommand::Batches(gapless.finish(last.end_offset()).freeze()))?;
             }
 

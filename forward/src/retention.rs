@@ -84,7 +84,8 @@ impl Retention {
         let is_measured = !is_bounded && !is_compressed(target) && !is_compressed(&settings.client);
 
         let record_bytes = limit(target, "max.message.bytes").unwrap_or(MESSAGE_BYTES_DEFAULT);
-        let size = bytes.filter(|_| is_measured).map(|bytes| SizeLimit {
+        let measured_bytes = if is_measured { bytes } else { None };
+        let size = measured_bytes.map(|bytes| SizeLimit {
             target: Capacity::of_target(target, bytes, record_bytes, batch_bytes),
             source: source_bytes.map(|bytes| Capacity::of_source(&source, bytes)),
             record_bytes,
@@ -96,7 +97,7 @@ impl Retention {
         Retention {
             ms: if has_append_time(target) { None } else { kept(target, "retention.ms") },
             source_ms,
-            explained_ms: explained_ms.filter(|_| !is_open_store),
+            explained_ms: if is_open_store { None } else { explained_ms },
             size,
         }
     }

@@ -21,7 +21,7 @@ const SEGMENT: &str = "/data/t-0/00000000000000000000.log";
 const KEPT: [i64; 6] = [2, 3, 9, 17, 20, 27];
 
 fn open(disk: &Arc<PowerLoss>) -> Result<Log> {
-    let config = LogConfig::from_pairs([("cleanup.policy", "compact"), ("index.interval.bytes", "150")])?;
+    let config = LogConfig::from_pairs([("cleanup.policy", "compact,delete"), ("index.interval.bytes", "150")])?;
     Log::open_unreplicated(DIR, OpenOptions { config, ..OpenOptions::new(disk.clone()) })
 }
 
@@ -286,4 +286,84 @@ fn a_failed_truncation_lets_no_raised_base_offset_pass_as_a_gap() {
         assert!(found.iter().all(|(offset, written_at)| offset == written_at), "{calls} calls: {found:?}");
     }
     assert!(refusals > 1, "only {refusals} truncations have left the last batch");
+}
+
+/// Appends one batch of `count` records, whose values are their offsets.
+fn put_batch(log: &Log, count: i64) {
+    let start = log.log_end_offset().get();
+    let (mut builder, mut batch) = (RecordBatchBuilder::new(BatchOptions::default()), BytesMut::new());
+    for offset in start..start + count {
+        let (time, bytes) = (Some(Timestamp::new(log.now_ms())), offset.to_be_bytes());
+        builder.append(time, Some(&bytes), Some(&bytes), &[]).unwrap();
+    }
+
+    builder.finish(&mut batch).unwrap();
+    log.append_as_leader(batch, LeaderEpoch::new(0), Origin::Client).unwrap();
+}
+
+#[test]
+fn a_base_offset_that_is_raised_to_the_log_start_renumbers_no_record() {
+    for (has_dir, is_closed) in [(false, true), (false, false), (true, true), (true, false)] {
+        let disk = Arc::new(PowerLoss::new());
+        let open = |disk: &Arc<PowerLoss>| match has_dir {
+            true => open_in_dir(disk).map(|(dir, log)| (Some(dir), log)),
+            false => open(disk).map(|log| (None, Arc::new(log))),
+        };
+
+        let (dir, log) = open(&disk).unwrap();
+        put_batch(&log, 2);
+        let last_batch_start = log.size() as usize;
+        put_batch(&log, 2);
+        log.sync().unwrap();
+        log.delete_records_before_durable(Offset::new(3)).unwrap();
+        match (is_closed, &dir) {
+            (true, Some(dir)) => assert!(dir.shutdown().unwrap().clean),
+            (true, None) => log.close().unwrap(),
+            (false, _) => {}
+        }
+
+        let disk = Arc::new(disk.after(Loss::Nothing));
+        let mut bytes = disk.names().read(Path::new(SEGMENT), u64::MAX).unwrap().unwrap();
+        bytes[last_batch_start + 7] = 3;
+        disk.names().write(Path::new(SEGMENT), &bytes, true).unwrap();
+
+        assert!(open(&disk).is_err(), "directory: {has_dir}, closed: {is_closed}");
+        let path = if has_dir { "/data" } else { DIR };
+        Repair::new(disk.clone()).plan(Path::new(path)).unwrap().apply().unwrap();
+
+        let (_dir, log) = open(&disk).expect("a repair is the remedy");
+        assert_eq!(offsets(&log, 3), [3], "directory: {has_dir}, closed: {is_closed}");
+    }
+}
+
+#[test]
+fn a_segment_that_is_emptied_after_an_interrupted_truncation_does_not_pass_as_compacted() {
+    let mut refusals = 0;
+
+    for calls in 0.. {
+        let disk = Arc::new(PowerLoss::new());
+        let (_dir, log) = open_in_dir(&disk).unwrap();
+        for count in [1, 3, 1] {
+            log.roll(None).unwrap();
+            put_batch(&log, count);
+        }
+        log.sync().unwrap();
+
+        disk.cut_at(disk.calls() + calls);
+        if log.truncate_to(Offset::new(3)).is_ok() {
+            break;
+        }
+        let disk = Arc::new(disk.after(Loss::Nothing));
+        disk.names().write(Path::new("/data/t-0/00000000000000000001.log"), &[], true).unwrap();
+
+        match numbering(&disk) {
+            Ok(found) => assert_eq!(found, [(0, 0), (1, 1), (2, 2)], "{calls} calls"),
+            Err(_) => {
+                refusals += 1;
+                Repair::new(disk.clone()).plan(Path::new("/data")).unwrap().apply().unwrap();
+                numbering(&disk).expect("a repair is the remedy");
+            }
+        }
+    }
+    assert!(refusals > 5, "only {refusals} opens have reported the loss");
 }

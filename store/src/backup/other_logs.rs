@@ -132,7 +132,7 @@ fn is_hidden(folder: &Path) -> bool {
 
 /// Returns whether `entry` is a segment, or the checkpoint of a standalone log or a `RollingLog`.
 fn is_file_of_log(entry: &Entry) -> bool {
-    let Some(name) = entry.name.to_str().filter(|_| entry.kind == Kind::File) else { return false };
+    let (Kind::File, Some(name)) = (entry.kind, entry.name.to_str()) else { return false };
     [STATE, ROLLING_CHECKPOINT].contains(&name)
         || parse_file_name(name).is_some_and(|file| file.kind == FileKind::Log)
 }

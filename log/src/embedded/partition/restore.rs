@@ -25,6 +25,7 @@ use kseg_format::{
 use kseg_io_backends::{IoError, OpenHow, RawFile};
 
 pub(crate) use self::side_file::SideFile;
+use crate::embedded::hooks;
 use crate::embedded::partition::membership::DirJournal;
 use crate::embedded::partition::tail::{Block, Budget, Combine};
 use crate::error::class::ErrorClass;
@@ -121,7 +122,7 @@ impl Restore {
                 match self.len_in_log(log, base, &batches, is_tail)? {
                     None | Some(0) if base < self.compacted => first.size(),
                     Some(len) => len,
-                    None if on_gap == OnGap::Wait && !log.config().cleanup_policy.compact => {
+                    None if on_gap == OnGap::Wait && !may_be_compacted(log, base)? => {
                         return Ok(Applied::Gap(base));
                     }
                     None => {
@@ -373,6 +374,20 @@ impl Log {
         backend.names().remove(&path)?;
         Ok(backend.names().sync_dir(self.dir())?)
     }
+}
+
+/// Returns whether compaction can explain that `log` has no record at `offset`. Without replicas, it leaves an empty batch there.
+fn may_be_compacted(log: &Log, offset: Offset) -> Result<bool> {
+    if !log.config().cleanup_policy.compact {
+        return Ok(false);
+    }
+    if !hooks::is_claimed_gapless(&log.inner) {
+        return Ok(true);
+    }
+
+    let offset = offset.max(log.log_start_offset());
+    let found = log.inner.segments().batch_at(offset).map_err(|error| log.inner.wrap(error))?;
+    Ok(found.is_some_and(|(_, batch)| batch.header.base_offset() <= Some(offset)))
 }
 
 /// Returns whether a store needs the space that a `.cut` file of `size` bytes would take.

@@ -12,7 +12,7 @@ pub(super) type Place = (Offset, u64);
 
 impl Segments {
     /// Returns the first batch that ends at or after `offset`, and the base offset of its segment.
-    pub(super) fn batch_at(&self, offset: Offset) -> Result<Option<(Offset, BatchPlace)>> {
+    pub(crate) fn batch_at(&self, offset: Offset) -> Result<Option<(Offset, BatchPlace)>> {
         for segment in &self.as_slice()[self.floor_index(offset).unwrap_or(0)..] {
             if let Some(batch) = segment.translate(offset)? {
                 return Ok(Some((segment.base_offset(), batch)));

@@ -57,11 +57,12 @@ impl Inner {
 
     /// Takes back the offset of a failed deletion, which the record of the close would not vouch for.
     pub(super) fn settle_start_file(&self) -> Result<()> {
-        let (stored, names) = (self.start_file.stored.lock(), self.backend.names());
+        let stored = self.start_file.stored.lock();
         if !stored.is_in_doubt {
             return Ok(());
         }
 
+        let names = self.backend.names();
         let path = self.dir.join(LOG_START);
         let restored = match stored.offset() {
             Some(_) => names.write(&path, stored.lines.map(print).concat().as_bytes(), true),

@@ -124,8 +124,9 @@ impl DirSnapshot {
             && seal::parse(self.marker(), &[]) == Some(CopyManifest::SEQUENCE);
         // The shutdown of a store writes the manifest, then creates the marker, and then changes the directory.
         let closed_at = marker.created.unwrap_or(root.modified);
-        let manifest = self.files.manifest.stamp.stat().filter(|_| self.stored.manifest.is_store);
-        let is_overwritten = manifest.is_some_and(|manifest| manifest.modified > closed_at);
+        let has_later_manifest =
+            self.files.manifest.stamp.stat().is_some_and(|file| file.modified > closed_at);
+        let is_overwritten = self.stored.manifest.is_store && has_later_manifest;
 
         self.state == DirState::CopyOverOpen
             || self.stored.is_damaged

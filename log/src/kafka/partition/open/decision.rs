@@ -21,9 +21,10 @@
 //! | `Refuse(ChangedBytes)` | Intact batches follow that the journal lacks, and a lost write cannot explain the damage. See below. |
 //! | `Truncate(InterruptedWrite)` | Any other damage, also if one flipped bit would explain it as well as a lost sector. |
 //!
-//! - `GapBeforeLastBatch` applies if the log protects durable records or fills gaps, and the batch starts above the log start and ends
-//!   above the recovery point. A compacted log without a record of its contents is exempt. In a standalone log, the batch must also
-//!   end at the recovery point without the gap. Otherwise the gap is reported as lost offsets.
+//! - `GapBeforeLastBatch` applies if the log protects durable records or fills gaps, and the batch ends above the recovery point. It
+//!   must also start above the log start, unless the log's own state claims its segments. A compacted log without a record of its
+//!   contents is exempt. In a standalone log without a claim, the batch must end at the recovery point without the gap. Otherwise the
+//!   gap is reported as lost offsets.
 //! - `UnwrittenTail` applies below the recovery point only in a store, whose manifest reports the loss.
 //! - A lost write cannot explain the damage if no sector of the batch ends in zeros, or if its checksum is still right.
 //!
@@ -232,14 +233,15 @@ pub(super) struct GapFacts {
     pub(super) log_start: Offset,
     pub(super) recovery_point: Offset,
     pub(super) is_compacted: bool,
+    /// Whether the log's own state shows that it has written every offset, also the deleted ones.
+    pub(super) has_own_claim: bool,
 }
 
 /// Returns the reason to refuse the log if the gap shows that the base offset of its last batch has changed.
 pub(super) fn judge_gap(mode: RecoveryMode, rules: DirRules, facts: &GapFacts) -> Option<RefuseReason> {
     let is_checked = rules.has_consecutive_offsets && (mode.protect_durable || mode.on_gap == OnGap::Fill);
-    let is_explained = facts.is_compacted
-        || facts.last_batch.start <= facts.log_start
-        || facts.last_batch.end <= facts.recovery_point;
+    let is_deleted = facts.last_batch.start <= facts.log_start && !facts.has_own_claim;
+    let is_explained = facts.is_compacted || is_deleted || facts.last_batch.end <= facts.recovery_point;
 
     (is_checked && !is_explained).then_some(RefuseReason::GapBeforeLastBatch)
 }

@@ -123,6 +123,7 @@ impl Loading<'_> {
             log_start: self.log_start,
             recovery_point: self.recovery_point,
             is_compacted: log.config().cleanup_policy.compact && !is_claimed,
+            has_own_claim,
         };
 
         let rules = if log.keeps_evidence { DirRules::EMBEDDED } else { log.dir_rules() };

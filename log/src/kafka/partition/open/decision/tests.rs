@@ -195,7 +195,9 @@ fn only_an_unexplained_gap_in_a_checked_log_is_refused() {
         log_start: Offset::ZERO,
         recovery_point: OFFSET,
         is_compacted: false,
+        has_own_claim: false,
     };
+    let claimed = GapFacts { log_start: OFFSET, has_own_claim: true, ..gap() };
 
     for (mode, rules, facts, expected) in [
         (protecting, DirRules::EMBEDDED, gap(), Some(GapBeforeLastBatch)),
@@ -204,6 +206,7 @@ fn only_an_unexplained_gap_in_a_checked_log_is_refused() {
         (protecting, DirRules::KAFKA, gap(), None),
         (protecting, DirRules::EMBEDDED, GapFacts { is_compacted: true, ..gap() }, None),
         (protecting, DirRules::EMBEDDED, GapFacts { log_start: OFFSET, ..gap() }, None),
+        (protecting, DirRules::EMBEDDED, claimed, Some(GapBeforeLastBatch)),
         (protecting, DirRules::EMBEDDED, GapFacts { recovery_point: OFFSET.next(), ..gap() }, None),
     ] {
         assert_eq!(judge_gap(mode, rules, &facts), expected, "{mode:?}, {rules:?}, {facts:?}");
