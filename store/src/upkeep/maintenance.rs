@@ -495,7 +495,7 @@ impl Maintenance {
 
         if let (Some(cap), false) = (queue.cap(), archived) {
             let _permit = Permit::new();
-            oversized::trim_below_cap(log, cap, queue.take_refused_bytes())?;
+            oversized::trim_below_cap(log, cap, queue.take_refused())?;
         }
 
         self.catalog.unless_disk_full(written.map_err(Into::into))

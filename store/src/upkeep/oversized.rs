@@ -10,6 +10,7 @@ use kseg_log::{Isolation, LogConfig};
 
 use crate::topics::retention::SEGMENT_BYTES_MIN;
 use crate::upkeep::deletion::{RECLAIM_BYTES, deleted_bytes};
+use crate::write::queue::Refused;
 use crate::{Error, ErrorKind, Result};
 
 /// The number of bytes read at once.
@@ -59,8 +60,8 @@ pub(crate) fn shrink(log: &StoreLog, apply_limit: bool) -> Result<()> {
 /// Deletes the oldest batches if the records beyond the size limit take too much of the room below the `cap`.
 ///
 /// Whole segments can keep a quarter more than the limit. Deleted records do not count towards the cap, so nothing is copied.
-/// At least the limit remains, unless its oldest batch blocks an append of `refused_bytes`.
-pub(crate) fn trim_below_cap(log: &StoreLog, cap: u64, refused_bytes: u64) -> Result<()> {
+/// At least the limit remains, unless its oldest batch has blocked one of the `refused` appends.
+pub(crate) fn trim_below_cap(log: &StoreLog, cap: u64, refused: Refused) -> Result<()> {
     let config = log.config();
     let Some(limit) =
         config.retention_size_max().filter(|&limit| config.cleanup_policy.delete && limit < cap)
@@ -93,7 +94,7 @@ pub(crate) fn trim_below_cap(log: &StoreLog, cap: u64, refused_bytes: u64) -> Re
     // The batch with the last excess byte stays if the limit needs it, unless it would block an append for good.
     let kept_with_last = kept_max + excess.saturating_sub(place.position);
     let is_needed = kept_with_last.saturating_sub(batch.size() as u64) < limit;
-    let blocks_append = refused_bytes > 0 && kept_with_last + refused_bytes > cap;
+    let blocks_append = last.get().unsigned_abs() < refused.end && kept_with_last + refused.bytes > cap;
     let start = if is_needed && !blocks_append { last } else { batch.next_offset() };
 
     if start > log.log_start_offset() {

@@ -110,6 +110,15 @@ pub(crate) struct Cleanup {
     pub(crate) alarm: Arc<SpaceAlarm>,
 }
 
+/// A summary of the appends that a cap has refused.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Refused {
+    /// The size of the largest one.
+    pub(crate) bytes: u64,
+    /// The end of the records at the last refusal. Later ones have not blocked an append.
+    pub(crate) end: u64,
+}
+
 #[derive(Debug)]
 pub(crate) struct Queue {
     log: StoreLog,
@@ -142,8 +151,8 @@ struct State {
     unchecked_bytes: usize,
     /// The size of the readable and queued records above which appends fail.
     cap: Option<u64>,
-    /// The size of the largest append that the cap has refused since the last check of retention.
-    refused_bytes: u64,
+    /// The appends that the cap has refused since the last check of retention.
+    refused: Refused,
     room_waiters: RoomWaiters,
     /// Whether the pool has a job for this queue.
     has_job: bool,
@@ -282,7 +291,7 @@ impl Queue {
                 ledger: Ledger::new(queue.clone(), &log),
                 unchecked_bytes: 0,
                 cap: None,
-                refused_bytes: 0,
+                refused: Refused::default(),
                 room_waiters: RoomWaiters::default(),
                 has_job: false,
                 is_listed: false,
@@ -354,9 +363,9 @@ impl Queue {
         self.state.lock().cap
     }
 
-    /// Returns the size of the largest append that the cap has refused since the last call.
-    pub(crate) fn take_refused_bytes(&self) -> u64 {
-        std::mem::take(&mut self.state.lock().refused_bytes)
+    /// Returns the appends that the cap has refused since the last call.
+    pub(crate) fn take_refused(&self) -> Refused {
+        std::mem::take(&mut self.state.lock().refused)
     }
 
     pub(crate) fn set_cap(&self, cap: Option<u64>) {

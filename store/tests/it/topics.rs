@@ -241,6 +241,22 @@ fn a_large_batch_stays_until_it_blocks_an_append_at_the_cap() {
 }
 
 #[test]
+fn a_batch_that_follows_a_refused_append_has_not_blocked_it() {
+    let store = open(memory());
+    let partition = first(&store, "queue", TopicConfig::new().retention_bytes(4000).max_bytes(100_000));
+    let append = |len| partition.append(Record::new(vec![7; len])).and_then(|ack| ack.wait());
+
+    append(30_000).unwrap();
+    partition.flush_to_segments().unwrap();
+    assert!(matches!(append(75_000), Err(Error::PartitionFull { .. })));
+    append(60_000).unwrap();
+    partition.flush_to_segments().unwrap();
+
+    store.run_maintenance().unwrap();
+    assert_eq!(offsets(&partition), [1]);
+}
+
+#[test]
 fn a_lower_cap_alone_does_not_make_retention_keep_less_than_its_limit() {
     let store = open(memory());
     let partition = first(&store, "queue", TopicConfig::new().retention_bytes(4000).max_bytes(100_000));

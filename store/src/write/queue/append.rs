@@ -217,7 +217,8 @@ impl Queue {
         }
 
         if stored.saturating_add((state.next.bytes + size) as u64) > limit {
-            state.refused_bytes = state.refused_bytes.max(size as u64);
+            state.refused.bytes = state.refused.bytes.max(size as u64);
+            state.refused.end = state.next.offsets.end;
             return Err(Error::PartitionFull { path: self.log.dir().into(), limit });
         }
         Ok(())
