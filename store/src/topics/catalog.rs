@@ -529,6 +529,9 @@ impl Catalog {
     }
 
     pub(crate) fn close(&self) -> Result<()> {
+        // In a copy, a marker next to the claim to its topic looks left over. The caller of the deletion has had its error.
+        drop(self.finish_deletions());
+
         *self.closed.lock() = true;
         self.topics.lock().is_closed = true;
         self.topics().iter().for_each(|topic| topic.end());

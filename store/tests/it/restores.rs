@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use kseg_io_backends::{Call, Fault, Faulty, Loss, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_repair::{Severity, Verifier};
 use kseg_store::{Partition, Record, Store, TopicConfig};
 use tempfile::TempDir;
 
 use crate::copy_over::copied_over;
+use crate::image::as_image;
 use crate::real_store::{open, open_read_only};
 
 /// The offsets and the values of each partition.
@@ -219,26 +220,144 @@ fn a_removed_lock_file_admits_no_second_store() {
     assert_eq!(orders(&open(trial.path("data")).unwrap()).end_offset(), 30);
 }
 
+/// Returns the disk of a closed store with two records, and its contents.
+fn closed_in_memory() -> (Arc<PowerLoss>, Contents) {
+    let disk = Arc::new(PowerLoss::new());
+    let store = crate::topics::open(disk.clone());
+    fill(&orders(&store), 2);
+
+    let found = contents(&store);
+    store.close().unwrap();
+    (disk, found)
+}
+
+fn restored(closed: &PowerLoss, below: &PowerLoss) -> Store {
+    crate::topics::open(copied_over(closed, below, Path::new("/data")))
+}
+
+/// Runs `work` on a store that lacks descriptors from its `nth` call on, and closes it. Returns whether a call has failed.
+fn run_without_descriptors(disk: &Arc<PowerLoss>, nth: u64, work: Change) -> bool {
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    let store = crate::topics::open(faulty.clone());
+
+    faulty.inject(Fault::on_any().nth(nth).always().error(Fault::EMFILE));
+    work(&store);
+    let has_failed = faulty.fired() > 0;
+
+    faulty.clear();
+    drop(store.close());
+    has_failed
+}
+
 #[test]
 fn a_restore_undoes_a_deletion_that_was_killed_at_any_call() {
-    let closed = Arc::new(PowerLoss::new());
-    let store = crate::topics::open(closed.clone());
-    fill(&orders(&store), 2);
-    let expected = contents(&store);
-    store.close().unwrap();
+    let (closed, expected) = closed_in_memory();
 
-    for calls in 0.. {
-        let disk = Arc::new(closed.after(Loss::Nothing));
-        let store = crate::topics::open(disk.clone());
-        disk.cut_at(disk.calls() + calls);
-        let is_done = store.delete_topic("orders").is_ok();
+    for is_image in [false, true] {
+        for calls in 0.. {
+            let disk = Arc::new(closed.after(Loss::Nothing));
+            let store = crate::topics::open(if is_image { as_image(disk.clone()) } else { disk.clone() });
+            disk.cut_at(disk.calls() + calls);
+            let is_done = store.delete_topic("orders").is_ok();
 
-        let restored = crate::topics::open(copied_over(&closed, &disk, Path::new("/data")));
-        assert_eq!(contents(&restored), expected, "killed after {calls} calls");
-        if is_done {
-            break;
+            assert_eq!(contents(&restored(&closed, &disk)), expected, "{calls} calls, image: {is_image}");
+            if is_done {
+                break;
+            }
         }
     }
+}
+
+#[test]
+fn a_restore_undoes_the_unfinished_deletion_of_a_closed_store() {
+    let (closed, expected) = closed_in_memory();
+    let disk = Arc::new(closed.after(Loss::Nothing));
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    let store = crate::topics::open(faulty.clone());
+
+    faulty.inject(Fault::on(Call::Rename).under("/data/orders-0").always().error(Fault::EACCES));
+    store.delete_topic("orders").unwrap_err();
+    store.close().unwrap();
+
+    let mixed = copied_over(&closed, &disk, Path::new("/data"));
+    let reader = crate::topics::builder(mixed.clone()).open_read_only("/data").unwrap();
+    assert_eq!(reader.topics().unwrap(), ["orders"]);
+    assert_eq!(contents(&crate::topics::open(mixed)), expected);
+}
+
+#[test]
+fn a_restore_ignores_the_journal_that_a_shutdown_on_a_full_disk_has_kept() {
+    let (closed, expected) = closed_in_memory();
+    let disk = Arc::new(closed.after(Loss::Nothing));
+    let store = crate::topics::open(disk.clone());
+    fill(&orders(&store), 2);
+    store.flush_to_segments().unwrap();
+    store.close().unwrap();
+
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    let store = crate::topics::open(faulty.clone());
+    let mut transaction = store.transaction();
+    transaction.append(&orders(&store), Record::new("journalled")).unwrap();
+    transaction.append(&store.topic("orders").unwrap().partition(1).unwrap(), Record::new("too")).unwrap();
+    transaction.commit().unwrap().wait().unwrap();
+    faulty.inject(Fault::on(Call::Write).under("/data/orders-0").always().error(Fault::ENOSPC));
+    store.close().unwrap();
+
+    let has = |name| disk.names().stat(&Path::new("/data").join(name)).unwrap().is_some();
+    assert!(has("kseg-journal.0") && !has("kseg-topics.changes"));
+    assert_eq!(contents(&restored(&closed, &disk)), expected);
+}
+
+#[test]
+fn a_state_that_was_closed_after_a_failed_call_replaces_a_later_one() {
+    let calls: [Change; 2] = [
+        |store| drop(store.delete_topic("orders")),
+        |store| drop(store.topic_with("later", TopicConfig::new().partitions(2))),
+    ];
+    let (earlier, _) = closed_in_memory();
+
+    for call in calls {
+        for nth in 1.. {
+            let closed = Arc::new(earlier.after(Loss::Nothing));
+            if !run_without_descriptors(&closed, nth, call) {
+                break;
+            }
+            if closed.names().stat(Path::new("/data/.kafka_cleanshutdown")).unwrap().is_none() {
+                continue;
+            }
+
+            let later = Arc::new(closed.after(Loss::Nothing));
+            let store = crate::topics::open(later.clone());
+            let expected = contents(&store);
+            for partition in store.topic_with("later", TopicConfig::new().partitions(2)).unwrap().partitions()
+            {
+                fill(&partition, 2);
+                partition.delete_before(2).unwrap();
+            }
+            store.close().unwrap();
+
+            assert_eq!(contents(&restored(&closed, &later)), expected, "no descriptors from call {nth} on");
+        }
+    }
+}
+
+#[test]
+fn a_close_that_cannot_create_the_copy_of_the_positions_leaves_that_to_the_next_one() {
+    let closed = Arc::new(PowerLoss::new());
+    let faulty = Arc::new(Faulty::new(closed.clone()));
+    let store = crate::topics::open(faulty.clone());
+    fill(&orders(&store), 2);
+    faulty.inject(Fault::on(Call::Open).under("/data/kseg-positions.copy").error(Fault::EMFILE));
+    store.close().unwrap();
+    assert_eq!(faulty.fired(), 1);
+    crate::topics::open(closed.clone()).close().unwrap();
+
+    let later = Arc::new(closed.after(Loss::Nothing));
+    let store = crate::topics::open(later.clone());
+    orders(&store).save_position("billing", 2).unwrap();
+    store.close().unwrap();
+
+    assert_eq!(orders(&restored(&closed, &later)).positions().unwrap(), BTreeMap::new());
 }
 
 #[test]

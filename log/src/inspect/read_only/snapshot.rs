@@ -64,7 +64,7 @@ pub enum DirState {
     Closed,
     /// It is a copy of a store that was open, so its files may be from different moments.
     CopyOfOpen,
-    /// A closed store was copied over such a copy, or over a crashed store, which has left files behind.
+    /// A closed store was copied over such a copy, or over a store with unfinished work, which has left files behind.
     CopyOverOpen,
 }
 
@@ -135,7 +135,7 @@ impl DirSnapshot {
     pub fn read(backend: &dyn Backend, root: &Path) -> Result<DirSnapshot> {
         let mut files = Files { root: root.to_owned(), ..Files::default() };
         files.refresh(backend)?;
-        rules::reconcile(files)?.with_left_over_folders(backend)
+        rules::reconcile(files)?.with_left_over(backend)
     }
 
     /// Returns the current state of the same directory, with the same kind of claims.
@@ -146,7 +146,7 @@ impl DirSnapshot {
             return Ok(DirSnapshot { files: Arc::new(files), ..self.clone() });
         }
 
-        let snapshot = rules::reconcile(files)?.with_left_over_folders(backend)?;
+        let snapshot = rules::reconcile(files)?.with_left_over(backend)?;
         if self.infers { snapshot.assume_store(backend) } else { Ok(snapshot) }
     }
 

@@ -157,7 +157,7 @@ impl LogDir {
         let mut snapshot = DirSnapshot::read(&*options.backend, path)?;
         snapshot.check_not_journaled()?;
         let entries = snapshot.entries()?;
-        let unfinished_removals = finish_removals(names, path, entries)?;
+        let unfinished_removals = finish_removals(names, &snapshot)?;
         if markers(entries).next().is_some() {
             snapshot = DirSnapshot::read(&*options.backend, path)?;
         }

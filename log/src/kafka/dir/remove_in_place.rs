@@ -31,6 +31,7 @@ use tracing::{info, warn};
 use super::DirInner;
 use super::move_folder::{copy_atomically, try_rename};
 use crate::error::{Error, Result};
+use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
 use crate::own_files::removal_marker;
 
@@ -97,14 +98,15 @@ pub(super) fn markers(entries: &[Entry]) -> impl Iterator<Item = &str> {
     file_names(entries).filter(|name| name.starts_with(removal_marker::PREFIX))
 }
 
-/// Finishes the interrupted removals in `root`. Returns the partitions for which a full disk prevents that.
+/// Finishes the interrupted removals in a directory. Returns the partitions for which a full disk prevents that.
 pub(super) fn finish_removals(
     names: &dyn Namespace,
-    root: &Path,
-    entries: &[Entry],
+    snapshot: &DirSnapshot,
 ) -> Result<BTreeSet<TopicPartition>, IoError> {
+    let (root, entries) = (snapshot.root(), snapshot.entries()?);
+
     let mut unfinished = BTreeSet::new();
-    for marker in markers(entries) {
+    for marker in markers(entries).filter(|marker| !snapshot.is_left_over_marker(marker)) {
         let is_marked = |name: &&str| parse_dir_name(name).is_ok() && removal_marker::marks(marker, name);
         let folder = file_names(entries).find(is_marked);
         let Err(error) = finish(names, root, marker, folder) else { continue };

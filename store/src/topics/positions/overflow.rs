@@ -244,8 +244,10 @@ impl Files {
         }
 
         for name in [POSITIONS_SNAPSHOT].into_iter().chain(FILE_NAMES) {
-            // A full disk must not fail the close.
-            drop(self.backend.open(&self.dir.join(name), OpenHow::Create));
+            // A full disk must not fail the close. The next one misses the last file, and starts again.
+            if self.backend.open(&self.dir.join(name), OpenHow::Create).is_err() {
+                return;
+            }
         }
     }
 

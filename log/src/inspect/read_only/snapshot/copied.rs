@@ -2,8 +2,9 @@
 //!
 //! | Entry | Is left over if |
 //! |---|---|
-//! | The journal, `kseg-topics.changes`, and the files of unfinished deletions and replays | They are from a run that the marker has not ended |
+//! | The journal, `kseg-topics.changes`, and the files of unfinished deletions and replays | They are from another run than the one that the marker has ended |
 //! | A partition's folder | The closed state does not list it, and it was there when a copy replaced that state |
+//! | The folder of a registered partition | The closed state has never opened it, and it has had records |
 //!
 //! A user can also copy a folder into a closed directory, so the times of the files show which came first. They also spare a
 //! large store a visit to each folder at each open. No record depends on them: a log is checked again at its first use, and a
@@ -29,9 +30,10 @@ use crate::files::config::topic_changes::ChangeLog;
 use crate::files::manifest::{CopyManifest, Manifest, PartitionClaim, Stored, TopicClaim};
 use crate::files::partition_metadata::read_topic_id;
 use crate::inspect::read_only::lone::has_own_checkpoint;
+use crate::inspect::read_only::losses::list;
 use crate::kafka::config::is_broker_dir;
 use crate::kafka::topic_name::DirKind;
-use crate::own_files::{BACKUP_MANIFEST, PENDING_PREFIX, TOPIC_CHANGES, deletion_marker};
+use crate::own_files::{BACKUP_MANIFEST, PENDING_PREFIX, TOPIC_CHANGES, deletion_marker, removal_marker};
 
 /// Returns whether a directory with a final manifest has the files of an open store, which its shutdown has not written.
 ///
@@ -48,13 +50,20 @@ pub(super) fn has_other_run(files: &Files, stored: &Stored) -> Result<bool> {
         let is_same = topics.0.len() == manifest.topics.len() && topics.0.iter().all(is_claimed);
         !is_same && manifest.outdated_topics.is_none() && log.outdated_checksum().is_some()
     });
-    let names = files.entries()?.iter().filter_map(|entry| entry.name.to_str());
-    let has_deletion = names.into_iter().any(|name| is_deletion_in(manifest, name));
-    Ok(has_later_seal || has_journal || has_other_topics || has_deletion)
+    Ok(has_later_seal || has_journal || has_other_topics || has_deletion(files, manifest))
 }
 
-/// Returns whether `name` marks the deletion of a topic that `manifest` has.
+/// Returns whether a file marks the deletion of a topic or a partition that `manifest` has.
+fn has_deletion(files: &Files, manifest: &Manifest) -> bool {
+    let mut names = files.entries().unwrap_or_default().iter().filter_map(|entry| entry.name.to_str());
+    names.any(|name| is_deletion_in(manifest, name))
+}
+
 fn is_deletion_in(manifest: &Manifest, name: &str) -> bool {
+    if name.starts_with(removal_marker::PREFIX) {
+        return manifest.partitions.keys().any(|one| removal_marker::marks(name, &one.to_string()));
+    }
+
     let mut topics = manifest.topics.keys().chain(manifest.partitions.keys().map(|one| &one.topic));
     deletion_marker::is_marker(name) && topics.any(|topic| deletion_marker::marks(name, topic))
 }
@@ -135,8 +144,41 @@ impl DirSnapshot {
             || is_unopened_backup
     }
 
-    /// Finds the folders that are left over.
-    pub(super) fn with_left_over_folders(mut self, backend: &dyn Backend) -> Result<DirSnapshot> {
+    /// Returns whether the directory has the unfinished work of a later run, whose shutdown has removed `kseg-topics.changes`.
+    fn has_later_closed_run(&self, backend: &dyn Backend) -> Result<bool> {
+        let Stored { manifest, is_sealed, sequence, .. } = &self.stored;
+        let is_final = *is_sealed && seal::parse(self.marker(), &[]) == Some(*sequence);
+        if self.state != DirState::Closed || !is_final || !self.may_be_copied() {
+            return Ok(false);
+        }
+        if has_deletion(&self.files, manifest) {
+            return Ok(true);
+        }
+
+        // A shutdown on a full disk keeps the journal, but writes nothing to it after the marker.
+        let Some(marker) = self.files.marker.stamp.stat() else { return Ok(false) };
+        if manifest.journal.is_some() || !has_preserved_time(marker) {
+            return Ok(false);
+        }
+        for name in FILE_NAMES.into_iter().filter(|name| self.files.has(name)) {
+            let journal = Stamp::of(backend, &self.root().join(name))?.stat();
+            if journal.is_some_and(|journal| journal.modified > marker.modified) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns whether `name` marks a deletion of another moment.
+    pub(crate) fn is_left_over_marker(&self, name: &str) -> bool {
+        self.state == DirState::CopyOverOpen && is_deletion_in(&self.stored.manifest, name)
+    }
+
+    /// Finds the left-over files and folders that only their times reveal.
+    pub(super) fn with_left_over(mut self, backend: &dyn Backend) -> Result<DirSnapshot> {
+        if self.has_later_closed_run(backend)? {
+            self.state = DirState::CopyOverOpen;
+        }
         let (Some(manifest), true) = (self.closed_manifest(), self.may_be_copied()) else { return Ok(self) };
 
         let mut names = BTreeSet::new();
@@ -157,17 +199,19 @@ impl DirSnapshot {
 
     fn is_left_over(&self, backend: &dyn Backend, manifest: &Manifest, folder: &Folder) -> Result<bool> {
         let partition = &folder.partition;
+        let is_checkpointed = self.checkpointed(RECOVERY_POINTS, partition).is_some();
         let is_registered = match manifest.topics.get(&partition.topic) {
             _ if !self.stored.is_sealed => valid_topics(&self.files)?.0.contains_key(&partition.topic),
             Some(TopicClaim::Exact(topic)) => partition.partition < topic.partitions,
             claim => claim.is_some(),
         };
-        let is_checkpointed = self.checkpointed(RECOVERY_POINTS, partition).is_some();
-        if is_registered
-            || manifest.partitions.contains_key(partition)
-            || (is_checkpointed && !self.stored.is_sealed)
-        {
+        if manifest.partitions.contains_key(partition) || (is_checkpointed && !self.stored.is_sealed) {
             return Ok(false);
+        }
+        if is_registered {
+            // The creation of such a partition has failed in the closed state, so its records are from another moment.
+            let is_unfinished = self.stored.is_sealed && !is_checkpointed;
+            return Ok(is_unfinished && has_had_records(backend, &folder.path)?);
         }
 
         let stamps = [Stamp::of(backend, &folder.path)?, self.files.manifest.stamp, self.files.marker.stamp];
@@ -235,6 +279,12 @@ impl DirSnapshot {
         let cause = "this is the directory of a `Journaled`, and not a data directory; use a directory of its own for each";
         Err(Error::InvalidArgument { what: format!("{}: {cause}", self.root().display()) })
     }
+}
+
+/// Returns whether `folder` has any segment besides an empty one at offset 0.
+fn has_had_records(backend: &dyn Backend, folder: &Path) -> Result<bool> {
+    let Some(layout) = list(backend, folder, None)? else { return Ok(false) };
+    Ok(layout.segments.iter().any(|segment| segment.base > Offset::ZERO || segment.size > 0))
 }
 
 /// Returns whether a copy has set the modification time of a file that its writer never changes.

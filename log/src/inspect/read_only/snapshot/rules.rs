@@ -143,13 +143,15 @@ impl DirSnapshot {
         markers.any(|file| {
             deletion_marker::marks(file, name)
                 && id().is_none_or(|id| deletion_marker::name(name, id) == file)
+                && !self.is_left_over_marker(file)
         })
     }
 
     /// Returns whether a writer has committed the removal of a `folder` that it could not rename.
     fn is_being_removed(&self, folder: &str) -> bool {
         let markers = with_prefix(self.files.entries().unwrap_or_default(), removal_marker::PREFIX);
-        markers.filter_map(|entry| entry.name.to_str()).any(|file| removal_marker::marks(file, folder))
+        let mut names = markers.filter_map(|entry| entry.name.to_str());
+        names.any(|file| removal_marker::marks(file, folder) && !self.is_left_over_marker(file))
     }
 
     /// Returns the folders with a partition's name, and those that a store has lost, sorted by partition.
