@@ -21,7 +21,8 @@ const SEGMENT: &str = "/data/t-0/00000000000000000000.log";
 const KEPT: [i64; 6] = [2, 3, 9, 17, 20, 27];
 
 fn open(disk: &Arc<PowerLoss>) -> Result<Log> {
-    let config = LogConfig::from_pairs([("cleanup.policy", "compact,delete"), ("index.interval.bytes", "150")])?;
+    let config =
+        LogConfig::from_pairs([("cleanup.policy", "compact,delete"), ("index.interval.bytes", "150")])?;
     Log::open_unreplicated(DIR, OpenOptions { config, ..OpenOptions::new(disk.clone()) })
 }
 

@@ -89,6 +89,36 @@ fn a_copy_whose_journal_is_from_after_a_checkpoint_names_its_loss() {
 }
 
 #[test]
+fn a_copy_whose_journal_is_from_before_a_compaction_reports_no_loss() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, early, live] = ["data", "early", "live"].map(|name| dir.path().join(name));
+    let open = |path| Store::builder().maintenance_interval(std::time::Duration::MAX).open(path).unwrap();
+    let store = open(&data);
+    let config = TopicConfig::new().compacted(true).set("min.cleanable.dirty.ratio", 0).set("segment.ms", 1);
+    let state = first(&store, "state", config);
+    for _ in 0..5 {
+        let mut transaction = store.transaction();
+        transaction.append(&state, Record::new("value").key("key")).unwrap();
+        transaction.commit().unwrap().wait().unwrap();
+    }
+    copy(&data, &early);
+
+    crate::topics::wait_for_clock(std::time::Duration::from_millis(5));
+    store.flush_to_segments().unwrap();
+    store.run_maintenance().unwrap();
+    assert_eq!(crate::topics::offsets(&state), [4]);
+    copy(&data, &live);
+    for name in ["kseg-journal.0", "kseg-journal.1"] {
+        fs::copy(early.join(name), live.join(name)).unwrap();
+    }
+    fs::remove_file(live.join("cleaner-offset-checkpoint")).unwrap();
+
+    let opened = open(&live);
+    assert_eq!(crate::topics::offsets(&first(&opened, "state", TopicConfig::new())), [4]);
+    assert_eq!(opened.losses(), []);
+}
+
+#[test]
 fn a_second_copy_over_the_first_has_the_contents_of_the_store() {
     let dir = tempfile::tempdir().unwrap();
     let [data, target] = ["data", "copy"].map(|name| dir.path().join(name));

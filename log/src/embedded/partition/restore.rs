@@ -122,12 +122,16 @@ impl Restore {
                 match self.len_in_log(log, base, &batches, is_tail)? {
                     None | Some(0) if base < self.compacted => first.size(),
                     Some(len) => len,
-                    None if on_gap == OnGap::Wait && !may_be_compacted(log, base)? => {
-                        return Ok(Applied::Gap(base));
-                    }
                     None => {
-                        // A repeated replay would find this loss again.
-                        accept_loss(log, base..first.next_offset(), ManifestWriter::sync_if_space)?;
+                        match Absence::at(log, base)? {
+                            Absence::Lost if on_gap == OnGap::Wait => return Ok(Applied::Gap(base)),
+                            Absence::Compacted => {}
+                            // A repeated replay would find this loss again.
+                            Absence::Lost | Absence::Unknown => {
+                                accept_loss(log, base..first.next_offset(), ManifestWriter::sync_if_space)?
+                            }
+                        }
+
                         if self.journal.is_some() && is_short_of_space(log, batches.len()) {
                             first.size()
                         } else {
@@ -376,18 +380,30 @@ impl Log {
     }
 }
 
-/// Returns whether compaction can explain that `log` has no record at `offset`. Without replicas, it leaves an empty batch there.
-fn may_be_compacted(log: &Log, offset: Offset) -> Result<bool> {
-    if !log.config().cleanup_policy.compact {
-        return Ok(false);
-    }
-    if !hooks::is_claimed_gapless(&log.inner) {
-        return Ok(true);
-    }
+/// The reason why a log has no record at an offset between its ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Absence {
+    /// A batch still covers the offset. Compaction has removed the record, or its loss is already listed.
+    Compacted,
+    /// The log is compacted, and may have gaps.
+    Unknown,
+    Lost,
+}
 
-    let offset = offset.max(log.log_start_offset());
-    let found = log.inner.segments().batch_at(offset).map_err(|error| log.inner.wrap(error))?;
-    Ok(found.is_some_and(|(_, batch)| batch.header.base_offset() <= Some(offset)))
+impl Absence {
+    fn at(log: &Log, offset: Offset) -> Result<Absence> {
+        if !log.config().cleanup_policy.compact {
+            return Ok(Absence::Lost);
+        }
+        if !hooks::is_claimed_gapless(&log.inner) {
+            return Ok(Absence::Unknown);
+        }
+
+        let offset = offset.max(log.log_start_offset());
+        let found = log.inner.segments().batch_at(offset).map_err(|error| log.inner.wrap(error))?;
+        let is_covered = found.is_some_and(|(_, batch)| batch.header.base_offset() <= Some(offset));
+        Ok(if is_covered { Absence::Compacted } else { Absence::Lost })
+    }
 }
 
 /// Returns whether a store needs the space that a `.cut` file of `size` bytes would take.

@@ -48,9 +48,16 @@ impl Oracle {
             let Some(topic) = view.topics.iter().find(|topic| topic.plan.name == loss.topic) else {
                 continue;
             };
-            let last = topic.partitions[loss.partition as usize].records.last();
-            let is_newest = last.is_none_or(|record| record.offset() < loss.offsets.start);
-            require!(Losses, is_newest, "the copy has accepted {loss}, although later records exist");
+            let partition = &topic.partitions[loss.partition as usize];
+            let is_newest =
+                partition.records.last().is_none_or(|record| record.offset() < loss.offsets.start);
+            // The copy may lack records whose deletion it has.
+            let is_deleted = loss.offsets.end <= partition.start;
+            require!(
+                Losses,
+                is_newest || is_deleted,
+                "the copy has accepted {loss}, although later records exist"
+            );
         }
         Ok(())
     }
