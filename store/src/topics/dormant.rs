@@ -39,13 +39,19 @@ pub(crate) struct Dormant {
     pub(crate) failed_in_recovery: bool,
 }
 
-/// Returns the warnings of `report` that concern no record. Opening the log has logged them.
-fn harmless_warnings(report: &LoadReport) -> String {
+/// Returns the warnings of `report` that concern no record, or only a write that `may_be_torn`. Opening the log has logged them.
+fn harmless_warnings(report: &LoadReport, may_be_torn: bool) -> String {
     let mut harmless = LoadReport::default();
     harmless.unknown.clone_from(&report.unknown);
     harmless.aborted_rebuilt.clone_from(&report.aborted_rebuilt);
     harmless.split.clone_from(&report.split);
-    harmless.to_string()
+    if !may_be_torn {
+        return harmless.to_string();
+    }
+
+    harmless.set_aside.clone_from(&report.set_aside);
+    let cuts = String::from_iter(report.cuts.iter().map(|cut| format!("{cut}\n")));
+    format!("{harmless}{cuts}")
 }
 
 impl Catalog {
@@ -147,7 +153,10 @@ impl Catalog {
             let what = format!("{}: the folder was removed while the store was open", folder.display());
             return Err(Error::with_kind(ErrorKind::Corrupt, what));
         };
-        let harmless = harmless_warnings(log.load_report());
+        // This is the recovery that the open has postponed. By default, it truncates only what the crash explains.
+        let may_be_torn =
+            failed_in_recovery && !self.dir.was_clean() && self.limits.on_damage == OnDamage::Report;
+        let harmless = harmless_warnings(log.load_report(), may_be_torn);
         let report = log.load_report().to_string();
         let lines = report.lines().filter(|line| !harmless.contains(line));
         self.report_repairs(lines.map(|line| format!("{partition}: {line}")).collect());

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kseg_format::Batches;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Kind, Loss, PowerLoss};
 use kseg_repair::internal::unattended::repair_store;
 use kseg_repair::{Severity, Verifier};
@@ -137,6 +138,97 @@ fn a_last_frame_that_looks_torn_is_refused_only_if_it_is_claimed() {
         let unclaimed = crashed(Loss::Everything, 2000);
         change(&*unclaimed, JOURNAL[0], tear_last_record);
         assert_eq!(offsets(&events(&open(unclaimed))), Vec::from_iter(0..9));
+    });
+}
+
+#[test]
+fn a_last_frame_that_is_damaged_between_its_check_and_its_replay_is_refused() {
+    with_fixed_schedule(|| {
+        let disk = crashed(Loss::Nothing, 100);
+        let below = disk.clone();
+        let damaging = Faulty::with_rule(disk, move |call, path, _| {
+            if call == Call::Remove && path.ends_with(".kafka_cleanshutdown") {
+                change(&*below, JOURNAL[0], flip_last_record);
+            }
+            None
+        });
+
+        let error = builder(Arc::new(damaging)).open("/data").unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
+    });
+}
+
+#[test]
+fn a_seal_whose_sync_has_failed_is_written_again() {
+    with_fixed_schedule(|| {
+        let closed = Arc::new(PowerLoss::new());
+        let store = open(closed.clone());
+        events(&store);
+        store.close().unwrap();
+
+        for nth in 1.. {
+            let disk = Arc::new(closed.after(Loss::Nothing));
+            disk.fail_sync(nth);
+            drop(builder(disk.clone()).open("/data").map(|store| store.close()));
+            if disk.will_fail_sync() {
+                break;
+            }
+
+            let store = open(disk.clone());
+            append(&events(&store), 10, 100);
+            let disk = Arc::new(disk.after(Loss::Everything));
+            remove(&*disk, &JOURNAL);
+            remove(&*disk, &["kseg-manifest"]);
+
+            let opened = builder(disk).open("/data").map(drop);
+            assert_eq!(opened.map_err(|error| error.kind()), Err(ErrorKind::Corrupt), "sync {nth}");
+        }
+    });
+}
+
+#[test]
+fn recovery_starts_no_leader_epoch_at_a_damaged_batch() {
+    /// The position of a bit of the first batch's leader epoch.
+    const EPOCH_BYTE: usize = 14;
+
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(disk.clone());
+        append(&events(&store), 3, 100);
+        store.flush_to_segments().unwrap();
+
+        let disk = Arc::new(disk.after(Loss::Nothing));
+        change(&*disk, segment(0).to_str().unwrap(), |segment| segment[EPOCH_BYTE] ^= 4);
+        open(disk.clone()).close().unwrap();
+
+        let epochs = disk.names().read(Path::new("/data/events-0/leader-epoch-checkpoint"), u64::MAX);
+        assert_eq!(epochs.unwrap().unwrap(), b"0\n1\n0 0\n");
+    });
+}
+
+#[test]
+fn a_torn_write_is_no_error_if_a_full_disk_postpones_its_truncation() {
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = builder(disk.clone()).journal_size(0).open("/data").unwrap();
+        append(&events(&store), 3, 2000);
+
+        let disk = Arc::new(disk.after(Loss::Nothing));
+        let path = Path::new("/data").join(segment(0));
+        let mut bytes = disk.names().read(&path, u64::MAX).unwrap().unwrap();
+        let end = Batches::new(&bytes).map_while(Result::ok).map(|batch| batch.size()).sum();
+        bytes.truncate(end);
+        bytes.extend_from_within(..1000);
+        disk.names().write(&path, &bytes, true).unwrap();
+
+        let faulty = Arc::new(Faulty::new(disk));
+        faulty.inject(Fault::on(Call::SetLen).under(path).always().error(Fault::ENOSPC));
+        let store = open(faulty.clone());
+        assert!(store.recovery().to_string().contains("unavailable"), "{}", store.recovery());
+
+        faulty.clear();
+        assert_eq!(offsets(&events(&store)), [0, 1, 2]);
+        store.close().unwrap();
     });
 }
 

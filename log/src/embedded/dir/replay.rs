@@ -198,7 +198,12 @@ impl DirInner {
         if accepts_damage || !self.store.had_journal {
             return Ok(());
         }
-        match Damage::find_lost_frame(backend, &self.path)? {
+        kseg_journal::replay(backend, &self.path, |event| self.check_frame(&event))
+    }
+
+    /// Fails if `event` reports a committed frame as unreadable.
+    fn check_frame(&self, event: &Event<'_>) -> Result<()> {
+        match Damage::lost_frame(&*self.options.backend, &self.path, event)? {
             Some(Damage { path, position: Some(at), .. }) => {
                 Err(refusal(&path, &format!("at position {at}")))
             }
@@ -282,6 +287,10 @@ impl DirInner {
                 replay.damage(path, &format!("at position {position}"))
             }
             Event::InvalidLastFrame { path, position, bytes, .. } => {
+                // The frame may have been intact when the open checked it.
+                if matches!(on_damage, OnDamage::Refuse) && mode.on_gap != OnGap::Fill {
+                    self.check_frame(&event)?;
+                }
                 replay.drop_last_frame(path, position, bytes)
             }
             Event::LostEntry(entry) => {

@@ -511,8 +511,11 @@ impl ChangeLog {
         }
         write_all(&*file, self.len, line.into()).inspect_err(|_| drop(remove_torn_line()))?;
 
-        // A sync that fails for lack of space has lost its writes like any other.
+        // A sync that fails for lack of space has lost its writes like any other. The next open must not find them in the cache.
         let synced = file.submit(Op::Flush { metadata: true }).wait().result;
+        if synced.is_err() {
+            drop(remove_torn_line());
+        }
         synced.map_err(|error| error.with_verdict(Verdict::Damaged))?;
         self.len = end;
         Ok(())

@@ -132,18 +132,15 @@ impl Damage {
         Ok(())
     }
 
-    /// Returns the first frame of the journal in `root` that was committed and is unreadable. Does not decode the entries.
-    pub(crate) fn find_lost_frame(backend: &dyn Backend, root: &Path) -> Result<Option<Damage>, IoError> {
-        let mut found = Vec::new();
-        kseg_journal::replay(backend, root, |event| {
-            found.extend(Damage::of(&event));
-            Ok::<_, IoError>(())
-        })?;
-
-        for damage in &mut found {
-            damage.check_claim(backend, root)?;
-        }
-        Ok(found.into_iter().find(|damage| !damage.may_be_torn))
+    /// Returns the frame that `event` reports about the journal in `root`, if it was committed and is unreadable.
+    pub(crate) fn lost_frame(
+        backend: &dyn Backend,
+        root: &Path,
+        event: &Event<'_>,
+    ) -> Result<Option<Damage>, IoError> {
+        let Some(mut damage) = Damage::of(event) else { return Ok(None) };
+        damage.check_claim(backend, root)?;
+        Ok((!damage.may_be_torn).then_some(damage))
     }
 }
 

@@ -650,6 +650,7 @@ impl Inner {
                 may_resume: !clean && kind == DirKind::Current,
                 resumed_at: &mut resumed_at,
                 has_no_producers: false,
+                has_all_epochs: false,
                 lacks_snapshot: false,
                 kept_snapshots: BTreeSet::new(),
                 checkpoint,
@@ -725,6 +726,8 @@ struct Loading<'l> {
     resumed_at: &'l mut Offset,
     /// Whether recovery found no producer state at the log end, and wrote no snapshot there.
     has_no_producers: bool,
+    /// Whether the leader epochs were complete before the recovery.
+    has_all_epochs: bool,
     /// Whether the disk had no space for the snapshot after the last recovered segment.
     lacks_snapshot: bool,
     /// The snapshots at the bases of segments that recovery has yet to reach, in a compacted log.

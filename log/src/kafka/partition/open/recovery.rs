@@ -58,6 +58,7 @@ use super::decision::{Decision, RefuseReason};
 use super::kept_damage::Saving;
 use crate::embedded::hooks;
 use crate::error::Result;
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::leader_epoch::FileWrite;
 use crate::kafka::partition::Writer;
 use crate::kafka::partition::marks::LogPosition;
@@ -124,6 +125,10 @@ impl Loading<'_> {
                 self.report.cuts.extend(recovered.cut);
             }
         } else {
+            // A store starts no epoch in a log that it has claimed, so a higher one is damage that no checksum covers.
+            let has_epoch = log.epochs.read().latest().is_some();
+            self.has_all_epochs = log.mode == Mode::Store && has_epoch && hooks::is_claimed_gapless(log);
+
             let unflushed = segments.range(self.unflushed, Offset::new(i64::MAX))?.to_vec();
             for (n, segment) in unflushed.iter().enumerate() {
                 let (next_offset, cut) = self.recover_segment(writer, segment, &unflushed[n + 1..])?;
@@ -405,6 +410,7 @@ impl Loading<'_> {
         let start = point.map_or(base, |point| point.segment.next_offset());
         let producers = &mut writer.producers;
         let mut latest = log.epochs.read().latest().map(|entry| entry.epoch);
+        let has_all_epochs = self.has_all_epochs;
         let mut epochs_changed = false;
         let mut indexed = Ok(());
         let doubts = &mut self.doubts;
@@ -422,6 +428,7 @@ impl Loading<'_> {
                 return;
             }
             if let (Some(epoch), Some(base)) = (header.leader_epoch(), header.base_offset())
+                && !has_all_epochs
                 && latest.is_none_or(|latest| epoch > latest)
                 && log.epochs.write().assign(epoch, base).is_ok()
             {
