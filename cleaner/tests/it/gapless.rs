@@ -338,33 +338,40 @@ fn a_base_offset_that_is_raised_to_the_log_start_renumbers_no_record() {
 }
 
 #[test]
-fn a_segment_that_is_emptied_after_an_interrupted_truncation_does_not_pass_as_compacted() {
-    let mut refusals = 0;
+fn a_segment_that_is_lost_after_an_interrupted_truncation_does_not_pass_as_compacted_or_deleted() {
+    let segment = Path::new("/data/t-0/00000000000000000001.log");
 
-    for calls in 0.. {
-        let disk = Arc::new(PowerLoss::new());
-        let (_dir, log) = open_in_dir(&disk).unwrap();
-        for count in [1, 3, 1] {
-            log.roll(None).unwrap();
-            put_batch(&log, count);
-        }
-        log.sync().unwrap();
+    for start in [0, 2] {
+        let mut refusals = 0;
+        for calls in 0.. {
+            let disk = Arc::new(PowerLoss::new());
+            let (_dir, log) = open_in_dir(&disk).unwrap();
+            for count in [1, 3, 1] {
+                log.roll(None).unwrap();
+                put_batch(&log, count);
+            }
+            log.sync().unwrap();
+            log.delete_records_before_durable(Offset::new(start)).unwrap();
+            log.delete_old_segments().unwrap();
 
-        disk.cut_at(disk.calls() + calls);
-        if log.truncate_to(Offset::new(3)).is_ok() {
-            break;
-        }
-        let disk = Arc::new(disk.after(Loss::Nothing));
-        disk.names().write(Path::new("/data/t-0/00000000000000000001.log"), &[], true).unwrap();
+            disk.cut_at(disk.calls() + calls);
+            if log.truncate_to(Offset::new(3)).is_ok() {
+                break;
+            }
+            let disk = Arc::new(disk.after(Loss::Nothing));
+            if disk.names().remove(segment).unwrap() && start == 0 {
+                disk.names().write(segment, &[], true).unwrap();
+            }
 
-        match numbering(&disk) {
-            Ok(found) => assert_eq!(found, [(0, 0), (1, 1), (2, 2)], "{calls} calls"),
-            Err(_) => {
-                refusals += 1;
-                Repair::new(disk.clone()).plan(Path::new("/data")).unwrap().apply().unwrap();
-                numbering(&disk).expect("a repair is the remedy");
+            match numbering(&disk) {
+                Ok(found) => assert_eq!(found, Vec::from_iter((start..3).zip(start..)), "{calls} calls"),
+                Err(_) => {
+                    refusals += 1;
+                    Repair::new(disk.clone()).plan(Path::new("/data")).unwrap().apply().unwrap();
+                    numbering(&disk).expect("a repair is the remedy");
+                }
             }
         }
+        assert!(refusals > 5, "only {refusals} opens have reported the loss");
     }
-    assert!(refusals > 5, "only {refusals} opens have reported the loss");
 }

@@ -37,7 +37,7 @@ struct Model {
     /// The values up to which no entry may be replayed.
     freed: [u8; 2],
     refused: BTreeSet<(usize, u8)>,
-    /// Whether a full disk has refused the latest write of the mark, or a power loss may have undone it.
+    /// Whether a full disk has refused the latest write of the mark, or a power loss or a failed sync may have undone it.
     mark_lags: bool,
 }
 
@@ -144,8 +144,12 @@ impl World {
                 files.with(|model| model.synced = model.written);
             }
             let choice = below(60);
-            if call == Call::Write && path.to_string_lossy().contains(MARK_NAME) {
-                files.with(|model| model.mark_lags = choice <= 1);
+            if path.to_string_lossy().contains(MARK_NAME) {
+                match (call, choice) {
+                    (Call::Write, _) => files.with(|model| model.mark_lags = choice <= 1),
+                    (Call::Flush, 1) => files.with(|model| model.mark_lags = true),
+                    _ => {}
+                }
             }
             match (call, choice) {
                 (Call::Write, 0) => Some(Fault::on(call).error_after(below(2) * 4096, Fault::ENOSPC)),

@@ -342,6 +342,30 @@ fn a_state_that_was_closed_after_a_failed_call_replaces_a_later_one() {
 }
 
 #[test]
+fn a_copy_sets_aside_the_folder_of_a_creation_that_was_killed_at_any_call() {
+    let (earlier, _) = closed_in_memory();
+
+    for nth in 1.. {
+        let killed = Arc::new(earlier.after(Loss::Nothing));
+        let faulty = Arc::new(Faulty::new(killed.clone()));
+        let store = crate::topics::open(faulty.clone());
+        faulty.inject(Fault::on(Call::SyncFile).under("/data/later-0").error(Fault::EMFILE));
+        killed.cut_at(killed.calls() + nth);
+        drop(store.topic("later"));
+        if !killed.is_off() {
+            break;
+        }
+
+        let closed = Arc::new(killed.after(Loss::Nothing));
+        let store = crate::topics::open(closed.clone());
+        let expected = contents(&store);
+        store.close().unwrap();
+
+        assert_eq!(contents(&restored(&closed, &killed)), expected, "killed after {nth} calls");
+    }
+}
+
+#[test]
 fn a_close_that_cannot_create_the_copy_of_the_positions_leaves_that_to_the_next_one() {
     let closed = Arc::new(PowerLoss::new());
     let faulty = Arc::new(Faulty::new(closed.clone()));

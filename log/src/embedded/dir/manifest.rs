@@ -12,6 +12,7 @@ use crate::embedded::journal::claim::After;
 use crate::error::{Error, Result};
 use crate::files::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
 use crate::files::parked;
+use crate::inspect::read_only::journal::PendingFile;
 use crate::inspect::read_only::losses::{self, Loss, LossKind, REMEDY};
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::ConfigResolver;
@@ -257,6 +258,8 @@ impl DirInner {
     ///
     /// The first roll makes the name of its segment durable, so a power loss cannot explain this. Call it before opening the log,
     /// which removes the evidence.
+    ///
+    /// A truncation inside the batch of the log start withdraws the whole claim. Its pending file then has that start.
     pub(super) fn check_unclaimed_start(
         &self,
         partition: &TopicPartition,
@@ -266,15 +269,21 @@ impl DirInner {
         /// No segment has this size, so a file that is put back is read.
         const UNKNOWN_SIZE: u64 = 1 << 32;
 
-        if claim.segments.is_none() || !claim.offsets.is_empty() {
+        let backend = &*self.options.backend;
+        let manifest = &self.shared.store.manifest;
+        if !claim.offsets.is_empty() || !manifest.read(|manifest| manifest.is_gapless(partition, claim)) {
             return Ok(());
         }
 
-        let start = claim.offsets.end.max(known_start);
-        let lost = losses::before_first_segment(&*self.options.backend, &self.folder(partition), start)?;
+        let folder = self.folder(partition);
+        let start = match claim.segments {
+            Some(_) => Some(claim.offsets.end),
+            None => PendingFile::read(backend, &folder)?.map(|pending| pending.coverage.offsets().start),
+        };
+        let Some(start) = start else { return Ok(()) };
+        let lost = losses::before_first_segment(backend, &folder, start.max(known_start))?;
         let Some(lost) = lost else { return Ok(()) };
 
-        let manifest = &self.shared.store.manifest;
         let claim = PartitionClaim::of_files(lost.clone(), &[(lost.start, UNKNOWN_SIZE)]);
         manifest.record([
             Change::Partition(partition.clone(), claim),
@@ -282,7 +291,7 @@ impl DirInner {
         ]);
         manifest.sync_if_space()?;
 
-        let path = self.folder(partition).join(file_name(lost.start, FileKind::Log, Suffix::None));
+        let path = folder.join(file_name(lost.start, FileKind::Log, Suffix::None));
         Err(Loss { path, offsets: lost, kind: LossKind::Segment }.into())
     }
 

@@ -187,7 +187,7 @@ impl DirSnapshot {
             let name = folder.partition.to_string();
             let is_partition = folder.kind == DirKind::Current && folder.path.ends_with(&name);
             if is_partition
-                && folder.state == FolderState::Present
+                && folder.state != FolderState::Lost
                 && self.is_left_over(backend, manifest, &folder)?
             {
                 names.insert(name);
@@ -229,6 +229,11 @@ impl DirSnapshot {
         };
         // The checkpoint can still have the entry of a deleted topic, so it speaks only for a folder without an id.
         let Some(id) = id else { return Ok(!is_checkpointed && !has_own_checkpoint(backend, &folder.path)) };
+
+        // A marker names the id of its topic, so the next open removes only a folder that has one.
+        if folder.state == FolderState::Deleted {
+            return Ok(false);
+        }
 
         // The tool lists only the partitions that it opens, so the closed state can have a foreign folder of its own.
         let was_copied = has_preserved_time(marker) && changed(own) != own.modified;
