@@ -70,23 +70,22 @@ impl Claim {
         }
     }
 
-    /// Declares `journal` obsolete, and durably removes it. The target must have all entries durably.
+    /// Durably declares the journal obsolete. The target must have all entries durably.
+    ///
+    /// Call it also if the file already says so. After a failed sync, that may be only in the page cache.
+    pub(crate) fn declare_obsolete(&mut self, backend: &dyn Backend, dir: &Path) -> Result<(), IoError> {
+        self.store(&[VERSION], backend, dir)
+    }
+
+    /// Declares `journal` obsolete, and durably removes it.
     pub(crate) fn retire(
         &mut self,
         journal: ClosedJournal<'_>,
         backend: &dyn Backend,
         dir: &Path,
     ) -> Result<(), IoError> {
-        self.store(&[VERSION], backend, dir)?;
+        self.declare_obsolete(backend, dir)?;
         journal.remove()
-    }
-
-    /// Makes a claim durable that declares the journal obsolete. After a failed sync, it may be only in the page cache.
-    pub(crate) fn confirm_obsolete(&mut self) -> Result<(), IoError> {
-        match self.0.store(&[VERSION]) {
-            Err(error) if is_shortage(&error) => Ok(()),
-            stored => stored,
-        }
     }
 
     /// Replaces the claim with `record`, or on a full disk with nothing. The caller holds the lock of the journal.

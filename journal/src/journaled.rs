@@ -115,7 +115,7 @@ impl<T: Target> Journaled<T> {
         match earlier.file_count() {
             0 => earlier.remove()?,
             _ if claimed == Claimed::Obsolete => {
-                claim.confirm_obsolete()?;
+                claim.declare_obsolete(&*backend, dir)?;
                 set_aside = earlier.set_aside()?;
             }
             _ => claim.retire(earlier, &*backend, dir)?,

@@ -475,3 +475,27 @@ fn a_closed_copy_sets_aside_the_entries_of_another_moment() {
     assert_eq!(accounts::balances(&restored).unwrap(), [-1, 1]);
     assert_eq!(restored.set_aside(), [root().join("kseg-journal.0.cut")]);
 }
+
+#[test]
+fn a_mark_whose_sync_has_failed_does_not_outlast_its_journal_on_a_full_disk() {
+    const MARK: &str = "/kseg-journal.mark";
+
+    for call in 0.. {
+        let disk = Arc::new(PowerLoss::new());
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        let bank = accounts::open(faulty.clone(), root(), SIZE).unwrap();
+        accounts::transfer(&bank, 1).unwrap();
+        faulty.inject(Fault::on(Call::Flush).under(MARK));
+        assert!(bank.close().is_err());
+
+        faulty.inject(Fault::on(Call::Write).under(MARK).error(Fault::ENOSPC));
+        disk.cut_at(disk.calls() + call);
+        let is_done = accounts::open(faulty, root(), SIZE).is_ok();
+
+        let bank = accounts::open(Arc::new(disk.after(Loss::Everything)), root(), SIZE).unwrap();
+        assert_eq!(accounts::balances(&bank).unwrap(), [-1, 1], "a power loss at call {call}");
+        if is_done {
+            break;
+        }
+    }
+}
