@@ -375,3 +375,61 @@ fn a_segment_that_is_lost_after_an_interrupted_truncation_does_not_pass_as_compa
         assert!(refusals > 5, "only {refusals} opens have reported the loss");
     }
 }
+
+#[test]
+fn a_damaged_manifest_does_not_bring_back_the_log_start_from_before_a_truncation() {
+    let manifest = Path::new("/data/kseg-manifest");
+    let disk = Arc::new(PowerLoss::new());
+    let (dir, log) = open_in_dir(&disk).unwrap();
+    (0..4).for_each(|_| put_batch(&log, 1));
+    log.sync().unwrap();
+    log.delete_records_before_durable(Offset::new(2)).unwrap();
+    assert!(dir.shutdown().unwrap().clean);
+    drop((dir, log));
+
+    let (_dir, log) = open_in_dir(&disk).unwrap();
+    let old_len = disk.names().stat(manifest).unwrap().unwrap().len as usize;
+    log.truncate_to(Offset::ZERO).unwrap();
+    (0..4).for_each(|_| put_batch(&log, 1));
+    log.sync().unwrap();
+
+    let disk = Arc::new(disk.after(Loss::Nothing));
+    let bytes = disk.names().read(manifest, u64::MAX).unwrap().unwrap();
+    disk.names().write(manifest, &bytes[..old_len], true).unwrap();
+
+    let found = numbering(&disk).unwrap_or_else(|_| {
+        Repair::new(disk.clone()).plan(Path::new("/data")).unwrap().apply().unwrap();
+        numbering(&disk).expect("a repair is the remedy")
+    });
+    assert_eq!(found, [(0, 0), (1, 1), (2, 2), (3, 3)]);
+}
+
+#[test]
+fn a_shutdown_marker_that_has_lost_its_bytes_does_not_void_the_claims() {
+    let disk = Arc::new(PowerLoss::new());
+    let (dir, log) = open_in_dir(&disk).unwrap();
+    (0..2).for_each(|_| put_batch(&log, 1));
+    let kept_len = log.size() as usize / 2;
+    log.roll(None).unwrap();
+    put_batch(&log, 1);
+    log.sync().unwrap();
+    dir.checkpoint().unwrap();
+
+    let disk = Arc::new(disk.after(Loss::Nothing));
+    let bytes = disk.names().read(Path::new(SEGMENT), u64::MAX).unwrap().unwrap();
+    disk.names().write(Path::new(SEGMENT), &bytes[..kept_len], true).unwrap();
+    disk.names().write(Path::new("/data/.kafka_cleanshutdown"), &[0; 64], true).unwrap();
+
+    assert!(matches!(numbering(&disk), Err(Error::Lost { .. })), "{:?}", numbering(&disk));
+}
+
+#[test]
+fn an_index_from_before_a_merge_is_no_lost_segment() {
+    let disk = compacted();
+    let index = Path::new(DIR).join("00000000000000000007.timeindex");
+    disk.names().write(&index, &[], true).unwrap();
+
+    let log = open(&disk).unwrap();
+    assert_eq!(offsets(&log, 0)[..KEPT.len()], KEPT);
+    assert_eq!(disk.names().stat(&index).unwrap(), None);
+}

@@ -139,6 +139,11 @@ pub(crate) fn after_truncation(log: &Inner) -> Result<()> {
     log.lower_resume_point()
 }
 
+/// Seals the manifest. Without its latest frames, it would hide the records below the former log start.
+pub(crate) fn after_lowering_start(dir: &DirInner) -> Result<()> {
+    dir.advance_seal(&mut dir.config.lock())
+}
+
 /// Encodes a pending file, from which [`after_load`] appends `batch`.
 pub(crate) fn pending_file(key: Key, offsets: &Range<Offset>, batch: &[u8]) -> Vec<u8> {
     let header = Chunk::header(key, offsets, batch.len(), ChunkKind::Tail);

@@ -41,6 +41,9 @@ pub(crate) trait DirCheckpoints: Send + Sync {
 
     /// Writes the checkpoints that may have an offset above `end` for `partition`.
     fn lower_checkpoints(&self, partition: &TopicPartition, end: Offset) -> Result<()>;
+
+    /// Keeps damage from bringing back a higher log start that the directory has stored before a truncation.
+    fn after_lowering_start(&self) -> Result<()>;
 }
 
 /// The parts of a data directory that its logs use. It holds no log.

@@ -147,8 +147,8 @@ impl DirInner {
         self.advance_seal(config)
     }
 
-    /// Seals the latest changes, so that a repair cannot restore a topic's old entry from an older or damaged manifest.
-    fn advance_seal(&self, config: &mut ConfigResolver) -> Result<()> {
+    /// Seals the latest changes, so that an older or damaged manifest cannot bring back the claims that they have withdrawn.
+    pub(crate) fn advance_seal(&self, config: &mut ConfigResolver) -> Result<()> {
         let Some(sequence) = self.shared.store.manifest.seal() else { return Ok(()) };
         config.change_log.seal(&*self.options.backend, &self.path, sequence)
     }

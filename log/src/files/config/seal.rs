@@ -12,9 +12,9 @@ use super::topic_changes::ChangeLog;
 
 /// Returns the seal in the clean shutdown marker or, if there is no marker, in `kseg-topics.changes`.
 ///
-/// An interrupted shutdown can leave an empty marker, which does not count.
+/// An interrupted shutdown can leave a marker that is empty or has only zeros, which does not count.
 pub(crate) fn parse(marker: Option<&[u8]>, changes: &[u8]) -> Option<u64> {
-    match marker.filter(|marker| !marker.is_empty()) {
+    match marker.filter(|marker| marker.iter().any(|&byte| byte != 0)) {
         Some(marker) => seal_in_marker(marker),
         None => ChangeLog::parse_seal(changes),
     }

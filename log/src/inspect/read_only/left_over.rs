@@ -204,8 +204,12 @@ fn take_own_unclaimed(
 ) -> Result<Vec<Entry>> {
     let completed = with_last_segment(backend, folder, claim, entries)?;
 
+    let claim = completed.as_ref().unwrap_or(claim);
+    let mut unclaimed = take_unclaimed(claim, entries);
+    unclaimed.extend(take_inner_indexes(backend, folder, claim, entries)?);
+
     let mut own = Vec::new();
-    for entry in take_unclaimed(completed.as_ref().unwrap_or(claim), entries) {
+    for entry in unclaimed {
         let kind = entry.name.to_str().and_then(parse_padded_name).map(|file| file.kind);
         let is_foreign = match kind {
             Some(FileKind::Snapshot) => entry.len > 0 && entry.len % ENTRY_LEN as u64 != HEADER_LEN as u64,
@@ -216,6 +220,42 @@ fn take_own_unclaimed(
         if is_foreign { entries.push(entry) } else { own.push(entry) }
     }
     Ok(own)
+}
+
+/// Removes and returns the indexes without a segment whose base offsets are inside a claimed one. They show no loss.
+fn take_inner_indexes(
+    backend: &dyn Backend,
+    folder: &Path,
+    claim: &PartitionClaim,
+    entries: &mut Vec<Entry>,
+) -> Result<Vec<Entry>> {
+    let sizes = segment_sizes(entries);
+    let orphan_base = |entry: &Entry| {
+        let is_index = entry.name.as_encoded_bytes().ends_with(b"index");
+        base_of(entry).filter(|base| is_index && !sizes.contains_key(base))
+    };
+
+    let mut inner = BTreeSet::new();
+    for orphan in BTreeSet::from_iter(entries.iter().filter_map(orphan_base)) {
+        let mut claimed = claim.segments.iter().flatten();
+        let Some(outer) = claimed.find(|segment| segment.offsets.contains(&orphan)) else { continue };
+        let (base, size) = (outer.offsets.start, outer.size);
+        if sizes.get(&base) != Some(&size) {
+            continue;
+        }
+
+        // The claim of a standalone log comes from the files, so only the batches show how far a segment reaches.
+        let path = folder.join(file_name(base, FileKind::Log, Suffix::None));
+        match end_of(backend, &SegmentFile { base, next_base: None, path, size }) {
+            Ok(end) if end > orphan => _ = inner.insert(orphan),
+            // A writer has opened the log since it was listed.
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
+            _ => {}
+        }
+    }
+
+    let is_inner = |entry: &mut Entry| orphan_base(entry).is_some_and(|base| inner.contains(&base));
+    Ok(entries.extract_if(.., is_inner).collect())
 }
 
 /// Returns the `claim` of a log without readable records with its last segment, if several of the `entries` could be that one.

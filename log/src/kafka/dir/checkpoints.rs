@@ -301,4 +301,8 @@ impl DirCheckpoints for DirInner {
         stale.retain(|name| self.may_exceed(name, partition, end));
         if stale.is_empty() { Ok(()) } else { self.write_checkpoints(&stale) }
     }
+
+    fn after_lowering_start(&self) -> Result<()> {
+        self.track_health(hooks::after_lowering_start(self))
+    }
 }

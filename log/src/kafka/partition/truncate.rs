@@ -174,6 +174,14 @@ impl Inner {
             self.raise_start_file(start)?;
         }
 
+        let truncate = || {
+            let value = truncate()?;
+            if self.marks().log_start < start {
+                dir.after_lowering_start()?;
+            }
+            Ok(value)
+        };
+
         // A shutdown must not store the ceiling in its checkpoints.
         let mut truncate = Some(truncate);
         let mut done = None;
