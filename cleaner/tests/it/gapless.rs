@@ -338,7 +338,7 @@ fn a_base_offset_that_is_raised_to_the_log_start_renumbers_no_record() {
 }
 
 #[test]
-fn a_segment_that_is_lost_after_an_interrupted_truncation_does_not_pass_as_compacted_or_deleted() {
+fn a_segment_that_is_lost_after_an_interrupted_truncation_is_detected() {
     let segment = Path::new("/data/t-0/00000000000000000001.log");
 
     for start in [0, 2] {
@@ -377,7 +377,7 @@ fn a_segment_that_is_lost_after_an_interrupted_truncation_does_not_pass_as_compa
 }
 
 #[test]
-fn a_damaged_manifest_does_not_bring_back_the_log_start_from_before_a_truncation() {
+fn a_damaged_manifest_does_not_bring_back_a_truncated_log_start() {
     let manifest = Path::new("/data/kseg-manifest");
     let disk = Arc::new(PowerLoss::new());
     let (dir, log) = open_in_dir(&disk).unwrap();

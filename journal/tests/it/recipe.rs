@@ -477,7 +477,7 @@ fn a_closed_copy_sets_aside_the_entries_of_another_moment() {
 }
 
 #[test]
-fn a_mark_whose_sync_has_failed_does_not_outlast_its_journal_on_a_full_disk() {
+fn an_unsynced_mark_does_not_outlast_its_journal_on_a_full_disk() {
     const MARK: &str = "/kseg-journal.mark";
 
     for call in 0.. {

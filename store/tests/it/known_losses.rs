@@ -142,7 +142,7 @@ fn a_last_frame_that_looks_torn_is_refused_only_if_it_is_claimed() {
 }
 
 #[test]
-fn a_last_frame_that_is_damaged_between_its_check_and_its_replay_is_refused() {
+fn a_last_frame_that_is_damaged_just_before_its_replay_is_refused() {
     with_fixed_schedule(|| {
         let disk = crashed(Loss::Nothing, 100);
         let below = disk.clone();

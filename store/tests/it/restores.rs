@@ -366,7 +366,7 @@ fn a_copy_sets_aside_the_folder_of_a_creation_that_was_killed_at_any_call() {
 }
 
 #[test]
-fn a_close_that_cannot_create_the_copy_of_the_positions_leaves_that_to_the_next_one() {
+fn the_next_close_creates_a_missing_copy_of_the_positions() {
     let closed = Arc::new(PowerLoss::new());
     let faulty = Arc::new(Faulty::new(closed.clone()));
     let store = crate::topics::open(faulty.clone());
