@@ -19,6 +19,8 @@ pub(crate) enum Excuse {
     UnclaimedPosition,
     /// Damage destroys the only evidence of a deletion.
     UndoneDeletion,
+    /// A plain copy lists the loss of records that it lacks and whose deletion it has.
+    DeletedRecordsListed,
     /// A reader in another process misses damaged records or positions without a report.
     OutsideReaderLacksReports,
     /// Another process or a backup has seen records that a failed sync or a recovery has dropped.
@@ -50,6 +52,7 @@ impl Excuse {
         Excuse::UnclaimedRecords,
         Excuse::UnclaimedPosition,
         Excuse::UndoneDeletion,
+        Excuse::DeletedRecordsListed,
         Excuse::OutsideReaderLacksReports,
         Excuse::DroppedRecordsSeen,
         Excuse::VerifyDuringFault,

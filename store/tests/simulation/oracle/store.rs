@@ -51,11 +51,10 @@ impl Oracle {
             let partition = &topic.partitions[loss.partition as usize];
             let is_newest =
                 partition.records.last().is_none_or(|record| record.offset() < loss.offsets.start);
-            // The copy may lack records whose deletion it has.
             let is_deleted = loss.offsets.end <= partition.start;
             require!(
                 Losses,
-                is_newest || is_deleted,
+                is_newest || self.excused.allows(Excuse::DeletedRecordsListed, is_deleted),
                 "the copy has accepted {loss}, although later records exist"
             );
         }
