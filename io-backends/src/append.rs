@@ -17,6 +17,7 @@ mod read_ahead;
 mod retire;
 pub(crate) mod sendfile;
 mod state;
+pub(crate) mod stream;
 mod tail;
 mod tail_buffer;
 mod truncate;

@@ -75,6 +75,12 @@ pub struct AppendPlan {
     /// The size below which a run of appends without a sync gets zeros and [`Advice::WillWrite`](crate::Advice::WillWrite) ahead
     /// of it, or 0 for never. Ignored for files with aligned or concurrent writes.
     pub prepare_below: u32,
+    /// Whether to extend the writes of a long run of unsynced appends with up to 64 KiB of zeros, so that the page cache allocates
+    /// large folios.
+    ///
+    /// The zeros stay until the file is sealed or truncated, or its appender is dropped. Ignored for files with aligned or
+    /// concurrent writes.
+    pub pads_streams: bool,
 }
 
 impl AppendPlan {
@@ -92,6 +98,7 @@ impl AppendPlan {
         write_behind: 0,
         zeroed_auto: false,
         prepare_below: 0,
+        pads_streams: false,
     };
 
     /// Returns the plan without the defaults that make a file longer than its contents.
@@ -100,7 +107,7 @@ impl AppendPlan {
             Space::Ahead(step) => Space::Queued(step),
             space => space,
         };
-        AppendPlan { space, zeroed_auto: false, prepare_below: 0, ..self }
+        AppendPlan { space, zeroed_auto: false, prepare_below: 0, pads_streams: false, ..self }
     }
 }
 

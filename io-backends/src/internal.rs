@@ -2,6 +2,7 @@
 
 pub use crate::access::Readers;
 pub use crate::append::flush_mark::unflushed_from;
+pub use crate::append::stream::Stream;
 pub use crate::backend::relief::{FreeSpace, Relief};
 pub use crate::engine::anchored::DirAnchor;
 #[cfg(all(loom, uring))]

@@ -320,6 +320,7 @@ impl BackendSpec {
             write_behind: write_behind.unwrap_or(base.write_behind),
             zeroed_auto: self.options.zeroed_auto,
             prepare_below: if self.engine == Engine::Mmap { COPIED_MAX } else { 0 },
+            pads_streams: self.options.zeroed_auto,
         }
     }
 }

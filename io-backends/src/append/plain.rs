@@ -82,7 +82,7 @@ impl PlainAppender {
 }
 
 impl Appender for PlainAppender {
-    fn append(&self, data: Gather) -> Result<Range<u64>, IoError> {
+    fn append(&self, mut data: Gather) -> Result<Range<u64>, IoError> {
         let mut writer = self.writer.lock();
         self.state.check("append")?;
         let start = writer.accepted;
@@ -98,13 +98,21 @@ impl Appender for PlainAppender {
             let prepared = writer.zeros.prepare(&*self.state.file, start, end, self.state.marks.durable());
             prepared.map_err(|error| self.state.fence("append", error))?;
         }
+        let mut written = 0;
         if size < self.plan.prepare_below.into() {
             let prepared =
                 writer.zeros.prepare_map(&*self.state.file, start..end, self.state.marks.durable());
             prepared.map_err(|error| self.state.fence("append", error))?;
+        } else if self.plan.pads_streams && !self.plan.through {
+            let padded = writer.zeros.pad_stream(&*self.state.file, start..end, &data, self.state.marks.durable());
+            written = padded.map_err(|error| self.state.fence("append", error.with_range(start, size)))?;
         }
+        if written > 0 {
+            data.advance(written);
+        }
+
         let through = if self.plan.through { Through::Data } else { Through::No };
-        match write_through(&*self.state.file, start, data, through, &self.state.relief) {
+        match write_through(&*self.state.file, start + written, data, through, &self.state.relief) {
             Ok(_) => {
                 writer.accepted = end;
                 self.state.marks.accept(end);
@@ -207,7 +215,7 @@ impl Drop for PlainAppender {
         let settled = writer.reserved.settle().is_ok();
         let len = writer.accepted;
         let ahead =
-            writer.reserved.is_ahead() || writer.reserved.holds_behind(len) || writer.zeros.is_for_map();
+            writer.reserved.is_ahead() || writer.reserved.holds_behind(len) || writer.zeros.is_temporary();
         if settled && ahead && !self.state.marks.fenced() {
             // The error cannot be reported, and recovery tolerates trailing zeros.
             let _ = self.cut_file(&mut writer, len);

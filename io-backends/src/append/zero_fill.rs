@@ -1,16 +1,22 @@
-//! Writes zeros ahead of a file that receives repeated small syncs, or small appends that its engine copies into a map.
+//! Writes zeros ahead of a file's appends.
 //!
-//! Syncing an overwrite changes no metadata, so it needs no journal commit. The appending thread writes the
-//! zeros under the writer lock, so they cannot overwrite data. The next sync makes them durable.
+//! | The file receives | Zeros help because |
+//! |---|---|
+//! | Repeated small syncs | Syncing an overwrite changes no metadata, so it needs no journal commit. |
+//! | Small appends that its engine copies into a map | A map cannot extend a file. |
+//! | An unsynced [stream](super::stream) | The page cache allocates large folios. |
+//!
+//! The appending thread writes the zeros under the writer lock, so they cannot overwrite data. The next sync makes them durable.
 
 use std::ops::Range;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
 
+use crate::append::stream::Stream;
 use crate::backend::RawFile;
 use crate::error::IoError;
-use crate::op::{Advice, Op, Through};
+use crate::op::{Advice, Gather, Op, Through};
 use crate::os::limits::{Slot, Slots};
 
 /// The most bytes in a small sync. For much larger ones, writing twice costs more than the journal commit.
@@ -27,7 +33,8 @@ const END_MAX: u64 = i32::MAX as u64;
 static PREPARED_FILES: Slots = Slots::new(256);
 static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; 2 * STEP_MAX as usize].into());
 
-/// The state of [`zeroed_auto`](crate::AppendPlan::zeroed_auto) and [`prepare_below`](crate::AppendPlan::prepare_below) for one file.
+/// The state of [`zeroed_auto`](crate::AppendPlan::zeroed_auto), [`prepare_below`](crate::AppendPlan::prepare_below) and
+/// [`pads_streams`](crate::AppendPlan::pads_streams) for one file.
 #[derive(Debug, Default)]
 pub(super) struct ZeroFill {
     /// The end of the zeros written so far.
@@ -40,6 +47,8 @@ pub(super) struct ZeroFill {
     run: SmallAppends,
     /// Held from the first zeros for a map until the file is truncated.
     slot: Option<Slot>,
+    stream: Stream,
+    has_padded_stream: bool,
 }
 
 /// Consecutive small appends without a sync between them.
@@ -125,26 +134,81 @@ impl ZeroFill {
         Ok(())
     }
 
-    /// Returns whether the file may have zeros that were written for a map.
-    pub(super) fn is_for_map(&self) -> bool {
-        self.slot.is_some()
+    /// Writes the append `data` at `bytes` together with zeros, if it enters a new chunk of a stream. Returns the number of its
+    /// bytes that were written, and the caller writes the others.
+    ///
+    /// # Errors
+    /// The same as [`prepare`](Self::prepare).
+    #[inline]
+    pub(super) fn pad_stream(
+        &mut self,
+        file: &dyn RawFile,
+        bytes: Range<u64>,
+        data: &Gather,
+        durable: u64,
+    ) -> Result<u64, IoError> {
+        let padding = self.stream.padding(bytes.clone(), durable);
+        let padded_end = (bytes.end + padding).min(END_MAX);
+
+        // Zeros must follow an overwrite from its start, or other processes would not take a part of it for an unfinished write.
+        if bytes.end == self.end && !bytes.is_empty() && bytes.end < END_MAX {
+            self.has_padded_stream = true;
+            self.write_zeros(file, bytes.end..padded_end.max(bytes.end + 1))?;
+            return Ok(0);
+        }
+
+        if padded_end <= bytes.end.max(self.end) { Ok(0) } else { self.write_padded(file, bytes, data, padded_end) }
+    }
+
+    #[cold]
+    fn write_padded(
+        &mut self,
+        file: &dyn RawFile,
+        bytes: Range<u64>,
+        data: &Gather,
+        padded_end: u64,
+    ) -> Result<u64, IoError> {
+        let zeros = ZEROS.slice(..(padded_end - bytes.end) as usize);
+        let parts = Vec::from_iter(data.parts().iter().cloned().chain([zeros]));
+        self.has_padded_stream = true;
+
+        let written = self.write(file, bytes.start, parts.into())?.unwrap_or(0);
+        Ok(written.min(bytes.end - bytes.start))
+    }
+
+    /// Returns whether the file may have zeros that must not outlast its appender. Only those for small syncs may.
+    pub(super) fn is_temporary(&self) -> bool {
+        self.slot.is_some() || self.has_padded_stream
     }
 
     /// Writes the next step of zeros for an append at `bytes`. Returns `false` after a shortage.
     fn write_ahead(&mut self, file: &dyn RawFile, bytes: Range<u64>, origin: u64) -> Result<bool, IoError> {
-        let from = bytes.start.max(self.end);
-        let len = step_end(bytes.end, origin).saturating_sub(from).min(ZEROS.len() as u64);
+        self.write_zeros(file, bytes.start.max(self.end)..step_end(bytes.end, origin))
+    }
+
+    /// Writes zeros to the start of `range`. Returns `false` after a shortage.
+    fn write_zeros(&mut self, file: &dyn RawFile, range: Range<u64>) -> Result<bool, IoError> {
+        let len = range.end.saturating_sub(range.start).min(ZEROS.len() as u64);
         if len == 0 {
             return Ok(true);
         }
 
-        // A short write is not continued, because it indicates a full disk or a file size limit.
-        match file.write(from, ZEROS.slice(..len as usize).into(), Through::No).result {
-            Ok(written) => self.end = from + written,
-            Err(error) if error.is_shortage() => return Ok(false),
-            Err(error) => return Err(error),
+        let written = self.write(file, range.start, ZEROS.slice(..len as usize).into())?;
+        Ok(written.is_some())
+    }
+
+    /// Makes one write that ends with zeros. Returns the number of bytes written, or `None` after a shortage.
+    ///
+    /// A short write is not continued, because it indicates a full disk or a file size limit.
+    fn write(&mut self, file: &dyn RawFile, at: u64, data: Gather) -> Result<Option<u64>, IoError> {
+        match file.write(at, data, Through::No).result {
+            Ok(written) => {
+                self.end = self.end.max(at + written);
+                Ok(Some(written))
+            }
+            Err(error) if error.is_shortage() => Ok(None),
+            Err(error) => Err(error),
         }
-        Ok(true)
     }
 }
 

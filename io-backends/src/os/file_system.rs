@@ -38,6 +38,29 @@ impl FileSystem {
         matches!(self, FileSystem::Ext4 | FileSystem::Xfs)
     }
 
+    /// Returns whether a large, aligned write gets one folio of the page cache, instead of single pages.
+    pub(crate) fn has_large_folios(self) -> bool {
+        static KERNEL: OnceLock<Option<(u32, u32)>> = OnceLock::new();
+
+        let Some(first) = self.first_linux_with_large_folios() else { return false };
+        KERNEL.get_or_init(platform::linux_with_huge_pages).is_some_and(|running| running >= first)
+    }
+
+    /// Returns the first version of Linux whose buffered writes allocate large folios by default.
+    ///
+    /// tmpfs needs the mount option `huge`, and overlayfs hides the file system that decides.
+    fn first_linux_with_large_folios(self) -> Option<(u32, u32)> {
+        match self {
+            // Source: `iomap_get_folio`, which passes the length to `fgf_set_order`.
+            FileSystem::Xfs => Some((6, 6)),
+            // Source: `ext4_set_inode_mapping_order`. It excludes `data=journal`, and in some versions `encrypt` and `verity`.
+            FileSystem::Ext4 => Some((6, 16)),
+            // Source: `btrfs_set_inode_mapping_order`, which needed `CONFIG_BTRFS_EXPERIMENTAL` before.
+            FileSystem::Btrfs => Some((7, 2)),
+            FileSystem::Tmpfs | FileSystem::Overlay | FileSystem::Other => None,
+        }
+    }
+
     /// Returns whether renaming a file or opening it for writing can copy all of it.
     pub(crate) fn copies_on_change(self) -> bool {
         self == FileSystem::Overlay

@@ -13,8 +13,8 @@
 //!
 //! The other half of the limit is for the bytes that are being written. Direct writes need only the sync, so the job passes over them.
 //!
-//! Appended bytes count once they complete an aligned [`UNIT`] of their file. The job therefore never writes a page that the next
-//! append changes again, and a thousand slow files do not turn into small writes. Closing a file leaves its partial unit to the kernel.
+//! Appended bytes count once a write has entered the next aligned [`UNIT`] of their file. The job therefore never writes a page or zeros
+//! that the next append changes again, and a thousand slow files do not turn into small writes. Closing a file leaves its partial unit to the kernel.
 //!
 //! overlayfs cannot write or wait for a range, so the job writes each file of a round whole and waits for it at once.
 //!
@@ -49,7 +49,7 @@ const TICK: Duration = Duration::from_millis(1);
 /// The number of bytes after a sync for which a file's writes never wait, so that small durable writes do not.
 const EXEMPT: u64 = 64 << 10;
 /// The unit in which appends count. It is the amount by which each file may exceed the limit.
-const UNIT: u64 = EXEMPT;
+pub(crate) const UNIT: u64 = EXEMPT;
 /// The value of [`TrackedFile::open_unit`] before the first write.
 const NO_UNIT: u64 = u64::MAX;
 
@@ -151,7 +151,7 @@ pub(crate) struct TrackedFile {
     writeback: Arc<Writeback>,
     /// The bytes written since the owner's last sync. Only a hint, so Relaxed.
     unsynced: AtomicU64,
-    /// The start of the unit in which the last write ended. Only a hint, so Relaxed.
+    /// The start of the unit with the last byte of the last write. Only a hint, so Relaxed.
     open_unit: AtomicU64,
     background: OnceLock<()>,
     /// The error that the job received. Linux reports a writeback error only once, so the owner's next sync would
@@ -322,11 +322,21 @@ impl TrackedFile {
         }
     }
 
-    /// Returns the units that `write` completes, or all of it if it does not continue the previous write.
+    /// Returns the units that `write` leaves behind, or all of it if it does not continue the previous write.
     fn counted_range(&self, write: Range<u64>) -> Range<u64> {
-        let units = write.start - write.start % UNIT..write.end - write.end % UNIT;
-        let open_unit = self.open_unit.swap(units.end, Ordering::Relaxed);
-        if open_unit == units.start || open_unit == NO_UNIT { units } else { write }
+        let unit_of = |position: u64| position - position % UNIT;
+        let last_unit = unit_of(write.end.saturating_sub(1).max(write.start));
+
+        let open_unit = match self.open_unit.load(Ordering::Relaxed) {
+            NO_UNIT => unit_of(write.start.saturating_sub(1)),
+            known => known,
+        };
+        // An append can start in the previous unit if zeros were written after it first.
+        let continues = (open_unit.saturating_sub(UNIT)..=open_unit + UNIT).contains(&write.start);
+        let last_unit = if continues { last_unit.max(open_unit) } else { last_unit };
+        self.open_unit.store(last_unit, Ordering::Relaxed);
+
+        if continues { open_unit..last_unit } else { write }
     }
 
     /// Passes `range` to the job, and waits for room unless the file has few `unsynced` bytes.
@@ -532,6 +542,23 @@ mod tests {
             files[1].wrote(n << 20..(n << 20) + 100, Route::Cached);
         }
         assert_eq!(writeback.state.lock().new_bytes, 900);
+    }
+
+    #[test]
+    fn the_zeros_of_a_stream_do_not_count_until_they_are_overwritten() {
+        let (writeback, files) = files(32 << 20, 1);
+        let counted_after = |write: Range<u64>| {
+            files[0].wrote(write, Route::Cached);
+            writeback.state.lock().new_bytes
+        };
+
+        assert_eq!(counted_after(0..UNIT), 0);
+        assert_eq!(counted_after(100..60_000), 0);
+        assert_eq!(counted_after(60_000..2 * UNIT), UNIT);
+
+        assert_eq!(counted_after(2 * UNIT..3 * UNIT), 2 * UNIT);
+        assert_eq!(counted_after(70_000..2 * UNIT), 2 * UNIT);
+        assert_eq!(counted_after(2 * UNIT..2 * UNIT + 100), 2 * UNIT);
     }
 
     #[test]

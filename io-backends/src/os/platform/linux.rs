@@ -283,6 +283,17 @@ pub(crate) fn file_system_at(path: &Path) -> FileSystem {
     file_system_from(rustix::fs::statfs(path))
 }
 
+/// Returns the major and minor version of the kernel, if it was built with transparent huge pages, which large folios need.
+///
+/// Source: Linux, `mapping_set_folio_order_range`.
+pub(crate) fn linux_with_huge_pages() -> Option<(u32, u32)> {
+    rustix::fs::stat("/sys/kernel/mm/transparent_hugepage").ok()?;
+
+    let system = rustix::system::uname();
+    let mut numbers = system.release().to_str().ok()?.split(|c: char| !c.is_ascii_digit());
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
 /// Returns the POSIX access ACL of `path` in the kernel's format, if it has more entries than the mode.
 pub(crate) fn access_acl(path: &Path) -> io::Result<Option<Vec<u8>>> {
     /// `XATTR_SIZE_MAX`.

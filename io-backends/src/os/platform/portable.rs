@@ -93,6 +93,10 @@ pub(crate) fn file_system_at(_: &Path) -> FileSystem {
     FileSystem::Other
 }
 
+pub(crate) fn linux_with_huge_pages() -> Option<(u32, u32)> {
+    None
+}
+
 pub(crate) fn access_acl(_: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(None)
 }
