@@ -18,7 +18,7 @@
 //!
 //! | Scenario | Reference |
 //! |---|---|
-//! | Appends | The fastest bare loop, with the backend's preallocation, zeroing, writeback, maps, queue depth and registered buffers |
+//! | Appends | The fastest bare loop, with the backend's preallocation, zeroing, padding, writeback, maps, queue depth and registered buffers |
 //! | Many durable producers | One thread per partition writes all batches and syncs once, without waking producers |
 //! | Tailing readers | Readers copy from memory. `append-128k-tailed` compares each backend with itself without readers. |
 //! | `append-128k-direct` | fio, if installed: io_uring, depth 8, registered files, registered buffers in huge pages, a zeroed file and a sync after 48 MiB |

@@ -417,13 +417,12 @@ impl LogFile {
         Ok(self.size() > 0 && self.open()?.marks().durable() == self.size())
     }
 
-    /// Truncates preallocated space, and syncs the new length if the file has durable data.
+    /// Truncates preallocated space, and syncs the new length if all of the file's data is durable.
     ///
     /// Later flushes of the log skip a segment whose records are all durable. If its zeros reappeared after a
     /// power loss, recovery would drop every later segment.
     pub(crate) fn seal(self: &Arc<Self>) -> Result<()> {
         let open = self.open()?;
-        let padded = open.file().len()? > self.size();
         let len = open.seal()?;
         // Sealing waits for a running sync, so any sync that this mark omits covers the new length.
         let durable = open.marks().durable();
@@ -431,7 +430,7 @@ impl LogFile {
             // A process that crashed may have truncated the file without syncing it.
             open.flush()?;
             open.file().submit(Op::Flush { metadata: true }).wait().result?;
-        } else if (durable > 0 && (padded || durable == len)) || self.state.read().synced_early {
+        } else if (durable > 0 && durable == len) || self.state.read().synced_early {
             open.flush()?;
         }
         let mut state = self.state.write();

@@ -1,11 +1,12 @@
 //! The reference for appends: one file, with no log, index or group commit.
 //!
 //! It uses the same techniques as kseg: preallocation, zeroing in the background, one write for all batches of a sync,
-//! several writes in flight, memory maps, and registered files and buffers.
+//! zeros for large folios, several writes in flight, memory maps, and registered files and buffers.
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::fs::{self, File};
+use std::io::IoSlice;
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::FileExt;
@@ -16,9 +17,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures::executor::{ThreadPool, block_on};
 use futures::future::{FutureExt, RemoteHandle};
 use kseg_io_backends::custom::{AppendPlan, Space, aligned_bytes};
-use kseg_io_backends::{
-    Advice, Backend, Gather, IoError, Op, OpenHow, RawFile, Reserve, StdBackend, Through, Ticket,
-};
+use kseg_io_backends::internal::Stream;
+use kseg_io_backends::{Advice, Backend, Gather, IoError, Op, OpenHow, RawFile, Reserve, Through, Ticket};
 use parking_lot::Mutex;
 
 use super::{assign_offset, crc_is_right, wrong_crc};
@@ -32,6 +32,9 @@ const GROWN_FROM: u64 = 8 << 20;
 
 /// The number of bytes after which [`BareFile::with_write_behind`] starts writeback.
 const WRITE_BEHIND: u32 = 4 << 20;
+
+/// The zeros that follow a write of a stream.
+static PADDING: [u8; 64 << 10] = [0; 64 << 10];
 
 /// The threads that write zeros ahead for all files.
 static ZEROING_POOL: LazyLock<ThreadPool> =
@@ -78,6 +81,9 @@ struct State {
     written_back: u64,
     reserved: u64,
     map: MapAhead,
+    stream: Stream,
+    /// The end of the zeros of the stream.
+    padded_end: u64,
     zeroing: Option<RemoteHandle<Result<u64, IoError>>>,
     in_flight: VecDeque<(Ticket, u64)>,
 }
@@ -112,7 +118,8 @@ impl BareFile {
 
     /// Creates an empty file that is written with `pwrite` and rarely synced.
     pub(crate) fn create_plain(path: PathBuf) -> Result<BareFile, BenchError> {
-        BareFile::create(&StdBackend::default(), path, 0, Syncs::Rare)?.with_system_calls()
+        let backend = kseg_io_backends::open("std,zeroed=auto").expect("std is always available");
+        BareFile::create(&*backend, path, 0, Syncs::Rare)?.with_system_calls()
     }
 
     /// Makes the file call `pwrite` and `fdatasync` itself, and not through its backend.
@@ -190,9 +197,9 @@ impl BareFile {
     pub(crate) fn write(&mut self, bytes: Bytes) -> Result<(), BenchError> {
         let output = &self.output;
         let len = bytes.len() as u64;
-        output.write_inline(self.state.get_mut(), len, |at| {
-            let written = output.raw.write(at, bytes.into(), Through::No).result?;
-            expect("the size of a write", len, written)
+        output.write_inline(self.state.get_mut(), len, |at, zeros| {
+            let written = output.raw.write(at, padded(bytes.into(), zeros), Through::No).result?;
+            expect("the size of a write", len + zeros.len() as u64, written)
         })
     }
 
@@ -201,8 +208,8 @@ impl BareFile {
     pub(crate) fn write_slice(&mut self, bytes: &[u8]) -> Result<(), BenchError> {
         let output = &self.output;
         let file = output.plain.as_ref().expect("a backend cannot write borrowed bytes");
-        output.write_inline(self.state.get_mut(), bytes.len() as u64, |at| {
-            file.write_all_at(bytes, at).map_err(BenchError::io("write", &output.path))
+        output.write_inline(self.state.get_mut(), bytes.len() as u64, |at, zeros| {
+            output.write_plain(file, at, bytes, zeros)
         })
     }
 
@@ -266,10 +273,11 @@ impl BareFile {
         Ok(kseg_io_backends::send(&**self.raw(), socket, range)?)
     }
 
-    /// Verifies the length of a file without zeros ahead, and removes it.
+    /// Verifies the length of a file whose only zeros are those of a stream, and removes it.
     pub(crate) fn remove(self) -> Result<(), BenchError> {
         let metadata = fs::metadata(self.path()).map_err(BenchError::io("stat", self.path()))?;
-        expect("the file length", self.written(), metadata.len())?;
+        let len = self.written().max(self.state.lock().padded_end);
+        expect("the file length", len, metadata.len())?;
         fs::remove_file(self.path()).map_err(BenchError::io("remove", self.path()))
     }
 }
@@ -322,48 +330,67 @@ impl Output {
     fn write(&self, state: &mut State, data: Gather) -> Result<(), BenchError> {
         let (at, len) = (state.written, data.len());
         state.written += len;
-        self.prepare_map(state, at..at + len)?;
+        let zeros = self.prepare(state, at..at + len)?;
 
         if let (Some(file), Gather::One(bytes)) = (&self.plain, &data) {
-            file.write_all_at(bytes, at).map_err(BenchError::io("write", &self.path))?;
+            self.write_plain(file, at, bytes, zeros)?;
         } else {
             state.wait_for_writes(self.plan.depth.max(1) as usize - 1)?;
             let through = if self.plan.through { Through::Data } else { Through::No };
-            let write = Op::Write { at, data, through };
+            let write = Op::Write { at, data: padded(data, zeros), through };
 
             // Without a ring, only threads can keep several direct writes in flight.
             let overlaps = self.block > 1 && self.syncs == Syncs::Rare;
             let ticket = if overlaps { Arc::clone(&self.raw).start(write) } else { self.raw.submit(write) };
-            state.in_flight.push_back((ticket, len));
+            state.in_flight.push_back((ticket, len + zeros.len() as u64));
         }
         self.write_behind(state, at)
     }
 
-    /// Writes `len` bytes at the end on the calling thread. `write` gets their position.
+    #[inline]
+    fn write_plain(&self, file: &File, at: u64, bytes: &[u8], zeros: &[u8]) -> Result<(), BenchError> {
+        if zeros.is_empty() {
+            return file.write_all_at(bytes, at).map_err(BenchError::io("write", &self.path));
+        }
+
+        let written = rustix::io::pwritev(file, &[bytes, zeros].map(IoSlice::new), at);
+        let written = written.map_err(|errno| BenchError::io("write", &self.path)(errno.into()))?;
+        expect("the size of a write", (bytes.len() + zeros.len()) as u64, written as u64)
+    }
+
+    /// Writes `len` bytes at the end on the calling thread. `write` gets their position and the zeros to write after them.
     #[inline]
     fn write_inline(
         &self,
         state: &mut State,
         len: u64,
-        write: impl FnOnce(u64) -> Result<(), BenchError>,
+        write: impl FnOnce(u64, &'static [u8]) -> Result<(), BenchError>,
     ) -> Result<(), BenchError> {
         debug_assert!(self.block == 1 && state.pending.is_empty(), "only a queued write can be aligned");
         let at = state.end;
         state.end += len;
         self.reserve(state)?;
-        self.prepare_map(state, at..at + len)?;
+        let zeros = self.prepare(state, at..at + len)?;
 
-        write(at)?;
+        write(at, zeros)?;
         state.written = state.end;
         self.write_behind(state, at)
     }
 
+    /// Prepares a map for the write of `bytes`, or returns the zeros that must follow it.
     #[inline]
-    fn prepare_map(&self, state: &mut State, bytes: Range<u64>) -> Result<(), BenchError> {
-        if self.syncs == Syncs::Rare && bytes.end - bytes.start < u64::from(self.plan.prepare_below) {
-            state.map.prepare(&*self.raw, bytes)?;
+    fn prepare(&self, state: &mut State, bytes: Range<u64>) -> Result<&'static [u8], BenchError> {
+        if self.syncs == Syncs::Frequent {
+            return Ok(&[]);
         }
-        Ok(())
+        if bytes.end - bytes.start < u64::from(self.plan.prepare_below) {
+            state.map.prepare(&*self.raw, bytes)?;
+            return Ok(&[]);
+        }
+
+        let padding = if self.plan.pads_streams { state.stream.padding(bytes.clone(), state.drained) } else { 0 };
+        state.padded_end = state.padded_end.max(bytes.end + padding);
+        Ok(&PADDING[..padding as usize])
     }
 
     /// Starts the writeback of the bytes before `at`, if enough of them are new.
@@ -413,6 +440,12 @@ impl Output {
     }
 }
 
+/// Returns `data`, followed by `zeros`.
+#[inline]
+fn padded(data: Gather, zeros: &'static [u8]) -> Gather {
+    if zeros.is_empty() { data } else { [data.parts(), &[Bytes::from_static(zeros)]].concat().into() }
+}
+
 impl State {
     fn wait_for_writes(&mut self, keep: usize) -> Result<(), BenchError> {
         let count = self.in_flight.len().saturating_sub(keep);
@@ -434,7 +467,7 @@ mod tests {
     use crate::payload::Random;
 
     #[test]
-    fn hints_leave_a_bare_files_contents_and_length_unchanged() {
+    fn a_bare_file_has_the_space_and_the_zeros_of_the_default_backend() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("bare");
         let mut file = BareFile::create_plain(path.clone()).unwrap().with_write_behind();
@@ -445,8 +478,9 @@ mod tests {
 
         let state = file.state.lock();
         assert_eq!(state.written_back, 2 * u64::from(WRITE_BEHIND));
-        assert!(fs::read(&path).unwrap() == chunk.repeat(9));
-        let log_file = kseg_io_backends::open("std").unwrap().open(&path, OpenHow::Write).unwrap();
-        assert_eq!(state.reserved > state.end, matches!(log_file.caps().plan.space, Space::Grown(_)));
+        let log_plan = kseg_io_backends::open("default").unwrap().open(&path, OpenHow::Write).unwrap().caps().plan;
+        let zeros = if log_plan.pads_streams { &PADDING[..] } else { &[] };
+        assert!(fs::read(&path).unwrap() == [&chunk.repeat(9), zeros].concat());
+        assert_eq!(state.reserved > state.end, matches!(log_plan.space, Space::Grown(_)));
     }
 }

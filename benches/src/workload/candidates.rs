@@ -320,7 +320,7 @@ impl Job {
         let inline = spec.options.inline.map_or(SMALL_WRITE, |bytes| bytes as usize);
         let mut preferred = spec;
         // The bare loop has no automatic mode, so it zeroes ahead from the start wherever kseg would come to.
-        if std::mem::take(&mut preferred.options.zeroed_auto) && small_syncs {
+        if self.is_durable() && std::mem::take(&mut preferred.options.zeroed_auto) && small_syncs {
             preferred.options.zeroed = preferred.options.zeroed.or(Some(AUTO_ZEROED));
         }
         match spec.cache {

@@ -13,6 +13,7 @@ impl Wrapper for WithSpace {
         let mut caps = file.caps();
         caps.plan.space = self.0;
         caps.plan.zeroed_auto = false;
+        caps.plan.pads_streams = false;
         caps
     }
 }
