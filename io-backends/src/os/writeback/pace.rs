@@ -27,8 +27,8 @@
 //! | Writing journalled records to segments, checkpoints, and the flush after a roll | One for each thread |
 //! | A blocking reader of records that are not cached | Two for each reader |
 //!
-//! The jobs of the first row use steps of 128 KiB, or 256 KiB while a compaction runs. As the compaction falls behind, the steps grow to 1
-//! MiB. A compaction also pauses during a roll, and for 20 ms after a sync of 896 KiB or more, which shows that a writer is behind.
+//! The jobs of the first row use steps of 128 KiB, or 256 KiB while a compaction runs. As the compaction falls behind, its pauses shrink
+//! and the steps grow to 512 KiB. A compaction also pauses during a roll, and for 20 ms after a sync of 896 KiB or more, which shows that a writer is behind.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -46,7 +46,11 @@ const STEP: u64 = 128 << 10;
 /// The share of the disk that background work gets without an urgency, with the lowest one and with the highest one.
 const SMALLEST_SHARE: Share = Share { steps: 1.0, deferred_pause: 4.0, writer_pause: 0.0 };
 const USUAL_SHARE: Share = Share { steps: 2.0, deferred_pause: 1.0, writer_pause: 2.5 };
-const LARGEST_SHARE: Share = Share { steps: 8.0, deferred_pause: 0.0, writer_pause: 0.5 };
+/// A commit of 1 MiB waits for about three steps in a row. Larger steps would leave its writer less than a third of the disk. That writer
+/// would stay behind, and the pauses for it would slow the compaction too.
+const LARGEST_SHARE: Share = Share { steps: 4.0, deferred_pause: 0.0, writer_pause: 0.5 };
+/// The urgency from which pauses are shortest. They can leave the disk idle, so they shrink before the steps grow.
+const SHORTEST_PAUSES: f64 = 0.25;
 /// The time for which all background work on a disk keeps the urgency of a step.
 const URGENCY_TIME: Duration = Duration::from_secs(1);
 /// A read's step is a whole buffer of a reader.
@@ -75,11 +79,12 @@ impl Share {
     fn of(urgency: Option<f64>) -> Share {
         let Some(urgency) = urgency else { return SMALLEST_SHARE };
 
-        let between = |usual: f64, largest: f64| usual + (largest - usual) * urgency;
+        let between = |usual: f64, largest: f64, part: f64| usual + (largest - usual) * part;
+        let haste = (urgency / SHORTEST_PAUSES).min(1.0);
         Share {
-            steps: between(USUAL_SHARE.steps, LARGEST_SHARE.steps),
-            deferred_pause: between(USUAL_SHARE.deferred_pause, LARGEST_SHARE.deferred_pause),
-            writer_pause: between(USUAL_SHARE.writer_pause, LARGEST_SHARE.writer_pause),
+            steps: between(USUAL_SHARE.steps, LARGEST_SHARE.steps, urgency),
+            deferred_pause: between(USUAL_SHARE.deferred_pause, LARGEST_SHARE.deferred_pause, haste),
+            writer_pause: between(USUAL_SHARE.writer_pause, LARGEST_SHARE.writer_pause, haste),
         }
     }
 }
@@ -380,7 +385,7 @@ mod tests {
         let writeback = with_writer();
         let file = file(&writeback);
 
-        as_background(|| file.wrote(0..8 * STEP + STEP / 2, Route::Cached));
+        as_background(|| file.wrote(0..8 * STEP + STEP / 2 + 1, Route::Cached));
 
         assert_eq!((file.new_bytes(), writeback.state.lock().written), (STEP / 2, 8 * STEP));
     }
@@ -397,7 +402,7 @@ mod tests {
         let steps = [None, Some(0.0), Some(0.5), Some(1.0)]
             .map(|urgency| with_urgency(urgency, Pace::step_bytes) >> 10);
 
-        assert_eq!(steps, [128, 256, 640, 1024]);
+        assert_eq!(steps, [128, 256, 384, 512]);
         assert_eq!(with_urgency(Some(1.0), |pace| as_deferred(|| pace.step_bytes())), STEP);
     }
 
@@ -406,7 +411,7 @@ mod tests {
         let pace = Pace::default();
         *pace.urgent.lock() = Some((1.0, Instant::now() + Duration::from_secs(3600)));
 
-        assert_eq!(as_background(|| pace.step_bytes()), 1 << 20);
+        assert_eq!(as_background(|| pace.step_bytes()), 512 << 10);
     }
 
     #[test]
@@ -418,12 +423,12 @@ mod tests {
                     is_writer_behind.then(|| Instant::now() + Duration::from_secs(3600));
                 pace.pause_factor()
             };
-            [0.0, 0.5, 1.0].map(|urgency| with_urgency(Some(urgency), factor))
+            [0.0, 0.125, 0.25, 1.0].map(|urgency| with_urgency(Some(urgency), factor))
         };
 
-        assert_eq!(factors(0, false), [0.0; 3]);
-        assert_eq!(factors(2, false), [2.0, 1.0, 0.0]);
-        assert_eq!(factors(0, true), [2.5, 1.5, 0.5]);
+        assert_eq!(factors(0, false), [0.0; 4]);
+        assert_eq!(factors(2, false), [2.0, 1.0, 0.0, 0.0]);
+        assert_eq!(factors(0, true), [2.5, 1.5, 0.5, 0.5]);
     }
 
     #[test]
@@ -433,7 +438,7 @@ mod tests {
         let _turn = as_background(|| writeback.take_turn());
         assert!(writeback.pace.turn.is_locked());
 
-        as_deferred(|| file.wrote(0..2 * STEP, Route::Cached));
+        as_deferred(|| file.wrote(0..2 * STEP + 1, Route::Cached));
 
         assert_eq!(file.new_bytes(), 0);
     }
@@ -445,7 +450,7 @@ mod tests {
         let [foreground, background] = [file(&writeback), file(&writeback)];
 
         foreground.wrote(0..8 * STEP, Route::Cached);
-        as_deferred(|| background.wrote(0..2 * STEP, Route::Cached));
+        as_deferred(|| background.wrote(0..2 * STEP + 1, Route::Cached));
 
         let state = writeback.state.lock();
         assert_eq!((state.new_bytes, state.written, state.running), (0, 2 * STEP, false));
