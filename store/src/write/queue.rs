@@ -25,6 +25,7 @@ mod flush;
 mod freeze;
 mod group;
 mod health;
+mod lone;
 mod pause;
 mod room;
 mod start;
@@ -162,6 +163,8 @@ struct State {
     unflushed_key: Option<u64>,
     /// The size from which the next commit goes to its segment. The committer sets it when it lists this queue.
     shared_bytes_max: usize,
+    /// Whether the queue is the store's [lone writer](lone).
+    is_lone: bool,
     timer_armed: bool,
     paused: Option<Pause>,
     slowdown: Option<Slowdown>,
@@ -249,7 +252,8 @@ impl State {
     /// Returns whether the next commit can share a sync with other partitions.
     #[inline]
     fn can_share(&self) -> bool {
-        let is_small = self.batches.size < self.shared_bytes_max;
+        let skips_journal = self.is_lone && lone::commit_sizes().contains(&self.batches.size);
+        let is_small = self.batches.size < self.shared_bytes_max && !skips_journal;
         let needs_sync = self.durable || self.next.deletions.plain.is_some();
         self.next.atomic.is_some() || (needs_sync && is_small && self.goal != Goal::InSegment)
     }
@@ -297,6 +301,7 @@ impl Queue {
                 is_listed: false,
                 unflushed_key: None,
                 shared_bytes_max: SHARED_BYTES_MAX,
+                is_lone: false,
                 timer_armed: false,
                 paused: None,
                 slowdown: None,

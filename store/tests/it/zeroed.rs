@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use kseg_io_backends::custom::AppendPlan;
-use kseg_io_backends::{Call, Fault, Faulty, OpenHow, PowerLoss};
+use kseg_io_backends::{Call, Fault, Faulty, Loss, OpenHow, PowerLoss};
 use kseg_store::{Partition, Record, Result, Store, TopicConfig};
 
 use crate::own_process::passed_in_own_process;
@@ -78,6 +78,31 @@ fn a_full_disk_rejects_only_appends_that_do_not_fit() {
         append(&partition, 20, 100).unwrap();
         assert_eq!(partition.read_all().unwrap().map(Result::unwrap).count(), 36);
         store.close().unwrap();
+    });
+}
+
+#[test]
+fn a_lone_writer_skips_the_journal_until_another_commit_uses_it() {
+    with_fixed_schedule(|| {
+        // A simulation recognizes such a writer after two commits.
+        for (spec, size, shared) in [("default", 4096, 2), ("default", 100, 20), ("std", 4096, 20)] {
+            let disk = Arc::new(PowerLoss::imitating(spec.parse().unwrap(), 1));
+            let store = crate::topics::builder(disk.clone()).open("/store").unwrap();
+            let partition = events(&store);
+            let other = store.topic("other").unwrap().partition(0).unwrap();
+            append(&partition, 1, 10).unwrap();
+
+            for _ in 0..2 {
+                append(&other, 1, 10).unwrap();
+                let before = store.stats().journal_syncs;
+                append(&partition, 20, size).unwrap();
+                assert_eq!(store.stats().journal_syncs - before, shared, "{spec}, {size} bytes");
+            }
+
+            let recovered =
+                crate::topics::builder(Arc::new(disk.after(Loss::Everything))).open("/store").unwrap();
+            assert_eq!(events(&recovered).read_all().unwrap().map(Result::unwrap).count(), 41);
+        }
     });
 }
 

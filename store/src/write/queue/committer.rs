@@ -14,6 +14,7 @@ use kseg_log::runtime::Scheduler;
 
 use super::atomic::GROUP_BYTES_MAX;
 use super::group::{Group, Route};
+use super::lone::LoneWriter;
 use super::unflushed::Unflushed;
 use super::waiters::{Signal, signal};
 use super::{Demand, LINGER_MS, Queue};
@@ -55,6 +56,8 @@ struct State {
     timer_armed: bool,
     /// Whether the next group goes to its segment if it has only one commit.
     may_skip_journal: bool,
+    /// The leader takes it during its group.
+    lone: LoneWriter,
     /// Whether the last group had many queues and was slow.
     is_congested: bool,
 }
@@ -200,6 +203,7 @@ impl Committer {
         let capacity = state.listed.len();
         let listed = mem::replace(&mut state.listed, Vec::with_capacity(capacity));
         let is_alone = mem::take(&mut state.may_skip_journal) && listed.len() == 1;
+        let mut lone = mem::take(&mut state.lone);
         drop(state);
 
         let listed: Vec<_> = listed.into_iter().filter_map(|queue| queue.upgrade()).collect();
@@ -217,8 +221,10 @@ impl Committer {
         let started = (listed.len() >= CONGESTED_QUEUES).then(Instant::now);
         let mut wakeups = group.run();
         wakeups.add_threads(threads);
+        lone.note_group(&group.queues, group.bytes);
 
         let mut state = self.state.lock();
+        state.lone = lone;
         state.is_congested = started.is_some_and(|started| started.elapsed() >= CONGESTED_TIME);
         state.phase = if state.phase == Phase::RunningAndDue { Phase::Due } else { Phase::Idle };
         self.schedule(state);

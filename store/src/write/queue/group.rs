@@ -32,7 +32,9 @@ pub(super) struct Group<'q> {
     route: Route<'q>,
     commits: SmallVec<[Commit<'q, Batch>; 1]>,
     /// The queue of each commit.
-    queues: SmallVec<[&'q Arc<Queue>; 1]>,
+    pub(super) queues: SmallVec<[&'q Arc<Queue>; 1]>,
+    /// The memory that their records take.
+    pub(super) bytes: usize,
     /// The appends that have waited for space in those queues.
     blocked: Vec<Waker>,
     /// The queues that are due for a check of the free disk space, each with the size of its commit.
@@ -61,6 +63,7 @@ impl<'q> Group<'q> {
             route,
             commits: SmallVec::with_capacity(capacity),
             queues: SmallVec::with_capacity(capacity),
+            bytes: 0,
             blocked: Vec::new(),
             space_checks: Vec::new(),
             abort: None,
@@ -73,6 +76,7 @@ impl<'q> Group<'q> {
         assert!(state.running.is_none(), "a queue runs one commit at a time");
         let is_shared = matches!(self.route, Route::Journal(_));
 
+        self.bytes += state.batches.size;
         state.unchecked_bytes += state.batches.size;
         if state.unchecked_bytes >= SPACE_CHECK_BYTES || state.slowdown.is_some() {
             state.unchecked_bytes %= SPACE_CHECK_BYTES;
