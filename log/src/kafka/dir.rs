@@ -78,7 +78,7 @@ use crate::kafka::partition::{DirLock, Log};
 use crate::runtime::active_calls::ActiveCalls;
 pub(crate) use crate::runtime::active_calls::CallGuard;
 use crate::runtime::background_error::BackgroundErrors;
-use crate::sync::{AtomicBool, AtomicU64, Mutex, note_drop};
+use crate::sync::{AtomicU64, Mutex, note_drop};
 
 const MARKER_SIZE_MAX: u64 = 64 * 1024;
 
@@ -133,8 +133,6 @@ pub(crate) struct DirInner {
     pub(crate) clean: bool,
     marker: CleanShutdown,
     pub(crate) damaged_checkpoints: Vec<CheckpointError>,
-    /// Whether the creation of a folder has ever failed, which can leave its name unsynced. The partition's lock orders it.
-    may_have_unsynced_folder: AtomicBool,
     /// The store's state of this directory. Only [`hooks`] may look inside.
     pub(crate) store: hooks::DirStore,
     /// The attached cleaner.

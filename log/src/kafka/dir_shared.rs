@@ -1,6 +1,7 @@
 //! The state that a data directory shares with its logs.
 
 pub(crate) mod counters;
+mod folder_names;
 pub(crate) mod health;
 pub(crate) mod mode;
 pub(crate) mod policy;
@@ -17,6 +18,7 @@ use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::internal::DirAnchor;
 
 use self::counters::Counters;
+use self::folder_names::FolderNames;
 use self::health::DirHealth;
 use self::pressure::PressureGauge;
 use self::rolls::RecentRolls;
@@ -62,6 +64,7 @@ pub(crate) struct DirShared {
     /// Held by the recovery that saves a `.cut` file on a nearly full disk, so that no other one counts on the same space.
     pub(crate) saving_cut: Mutex<()>,
     pub(crate) rolls: RecentRolls,
+    pub(crate) folder_names: FolderNames,
     /// Append and flush latency.
     pub(crate) pressure: Arc<PressureGauge>,
     /// Rejection and flush counters.
@@ -86,6 +89,7 @@ impl DirShared {
             anchor,
             removals,
             space_needs: Arc::default(),
+            folder_names: FolderNames::default(),
             health: DirHealth::new(dir, is_store),
             settings,
             checkpoints: Mutex::new(None),

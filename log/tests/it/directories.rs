@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kseg_format::metadata_files::{MetaProperties, PartitionMetadata};
 use kseg_format::{LeaderEpoch, Offset, Origin, Uuid};
-use kseg_io_backends::{Call, Fault, Faulty};
+use kseg_io_backends::{Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_log::config::BrokerConfig;
 use kseg_log::directory::LoadOptions;
 use kseg_log::{LogDir, LogManager, TopicPartition};
@@ -31,6 +31,33 @@ fn write(bench: &Bench, path: &str, bytes: &[u8]) {
 fn placed(manager: &LogManager, partition: i32) -> PathBuf {
     manager.get_or_create(&p(partition)).expect("a log");
     manager.dir_of(&p(partition)).expect("found").expect("a directory").path().to_path_buf()
+}
+
+#[test]
+fn a_replicas_new_folder_is_durable_after_its_first_flush() {
+    type Step = fn(&LogDir);
+    let steps: [(Step, bool); 6] = [
+        (|_| (), false),
+        (|dir| dir.get_or_create(&p(0), None).expect("a log").flush(false).expect("flushed"), true),
+        (|dir| dir.get_or_create(&p(0), None).expect("a log").close().expect("closed"), true),
+        (|dir| drop(dir.create_partition(&p(0), Uuid::from_bytes([7; 16]), None).expect("a log")), true),
+        (|dir| dir.checkpoint().expect("written"), true),
+        (|dir| drop(dir.shutdown().expect("shut down")), true),
+    ];
+
+    for (number, (step, is_durable)) in steps.into_iter().enumerate() {
+        let disk = Arc::new(PowerLoss::new());
+        let dir = disk0(&Bench::on(disk.clone(), &[]));
+        for partition in 0..3 {
+            lead(&dir.get_or_create(&p(partition), None).expect("a log"), 3, 1, 200);
+        }
+        step(&dir);
+
+        // One sync covers the names of all new folders.
+        let found =
+            disk0(&Bench::on(Arc::new(disk.after(Loss::Everything)), &[])).partitions().expect("listed");
+        assert_eq!(found.len(), if is_durable { 3 } else { 0 }, "step {number}");
+    }
 }
 
 #[test]

@@ -239,12 +239,13 @@ fn directory_is_synced_when_its_entries_must_be_durable() {
     let dir = open();
     assert_eq!(since()[..2], ["CreateDir /data", "SyncDir /"]);
     let log = dir.get_or_create(&partition, None).expect("a log");
-    assert_eq!(since()[..2], ["CreateDir /data/t-0", "SyncDir /data"]);
+    assert_eq!(since(), ["CreateDir /data/t-0"]);
     lead(&log, 10, 1, 200);
     log.roll(None).expect("a roll");
-    // The flush scheduled by a roll makes the new segment's name durable. Later flushes need no directory
-    // sync.
-    assert_eq!(since().iter().filter(|c| *c == "SyncDir /data/t-0").count(), 1);
+    // The flush scheduled by a roll makes the names of the folder and the new segment durable. Later flushes need no
+    // directory sync.
+    let syncs = Vec::from_iter(since().into_iter().filter(|c| c.starts_with("SyncDir")));
+    assert_eq!(syncs, ["SyncDir /data", "SyncDir /data/t-0"]);
     lead(&log, 10, 1, 200);
     log.flush(false).expect("flushed");
     lead(&log, 10, 1, 200);

@@ -19,7 +19,6 @@ use crate::kafka::topic_name::{
     CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name,
 };
 use crate::own_files::{self, Place};
-use crate::sync::Ordering;
 
 impl LogDir {
     /// Returns the partitions in this data directory, sorted. Skips `-delete`, `-stray` and `-future`
@@ -116,7 +115,23 @@ impl DirInner {
         self.forget_earlier_log(partition)?;
         let made = self.make_folder_at(&self.folder(partition), id);
         self.note_folders(&[partition], id, &made);
-        made.inspect_err(|_| self.may_have_unsynced_folder.store(true, Ordering::Relaxed))
+        made.inspect_err(|_| self.shared.folder_names.note_unsynced())
+    }
+
+    /// Works like [`make_folder`](Self::make_folder) without an id, and leaves the sync of the name to the log's first flush.
+    pub(super) fn make_unsynced_folder(&self, partition: &TopicPartition) -> Result<()> {
+        self.forget_earlier_log(partition)?;
+        hooks::before_creating_partition(self, None)?;
+
+        let made = self.options.backend.names().create_dir_all(&self.folder(partition)).map_err(Error::from);
+        self.shared.folder_names.note_unsynced();
+        self.note_folders(&[partition], None, &made);
+        made
+    }
+
+    /// Makes the names of all folders durable.
+    pub(super) fn sync_folder_names(&self) -> Result<()> {
+        Ok(self.shared.folder_names.sync(self.options.backend.names(), &self.path)?)
     }
 
     /// Works like [`make_folder`](Self::make_folder) for many partitions, with concurrent syncs.
@@ -141,7 +156,7 @@ impl DirInner {
         let created = written.and_then(|temporaries| self.rename_temporaries(&folders, &temporaries));
         let named = naming.wait().result.map(drop);
         if named.is_err() {
-            self.may_have_unsynced_folder.store(true, Ordering::Relaxed);
+            self.shared.folder_names.note_unsynced();
         }
         let made = named.and(created).map_err(Error::from);
         self.note_folders(partitions, Some(id), &made);

@@ -15,10 +15,11 @@ use super::{DirInner, LogDir};
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::config::LogConfig;
+use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::open::{OpenOptions, check_end_of_rolling_log};
-use crate::sync::{Mutex, Ordering};
+use crate::sync::Mutex;
 
 impl LogDir {
     /// Returns a partition's log, opening it if necessary, or `None` if the partition does not exist.
@@ -40,7 +41,10 @@ impl LogDir {
     /// replaced, the same keys are altered for the topic, or [`clear_saved_config`](Self::clear_saved_config) is called.
     /// A cleanup setting left at Kafka's default is ignored for a broker's topic, and if the topic keeps data longer.
     /// `None` changes nothing. Waits as
-    /// [`get`](Self::get) does. The folder's name is durable on return.
+    /// [`get`](Self::get) does.
+    ///
+    /// The folder's name is durable on return, with one exception. As in Kafka, the new partition of a replica is durable after its
+    /// first flush, if it has no topic id and no `config`.
     ///
     /// # Errors
     /// [`Error::TopicName`] for an invalid topic name, [`Error::Offline`], or an error from [`Log::open_replica`].
@@ -140,12 +144,18 @@ impl DirInner {
         let mut was_open = true;
         let opened = self.opened_once(partition, || {
             was_open = false;
+            let mode = self.shared.settings.recovery_mode();
             let names = self.options.backend.names();
             if names.stat(&folder)?.is_none() {
                 let id = self.config.lock().entry(&partition.topic).map(|topic| topic.id);
+                // A leader can fill the log again, and nothing else is stored about it.
+                if mode.role == Mode::Replica && id.is_none() && config.is_none() {
+                    self.make_unsynced_folder(partition)?;
+                    return self.load_log(partition, None, mode).map(Some);
+                }
                 self.make_folder(partition, id)?;
             }
-            self.open_log(partition, config.as_ref(), self.shared.settings.recovery_mode()).map(Some)
+            self.open_log(partition, config.as_ref(), mode).map(Some)
         })?;
         // The closure above never returns `None`.
         let log = opened.ok_or(Error::Closed { dir: folder })?;
@@ -269,14 +279,22 @@ impl DirInner {
         config: Option<&LogConfig>,
         mode: RecoveryMode,
     ) -> Result<Arc<Log>> {
+        self.sync_folder_names()?;
+        self.load_log(partition, config, mode)
+    }
+
+    /// Opens a log whose folder may not have a durable name yet.
+    fn load_log(
+        &self,
+        partition: &TopicPartition,
+        config: Option<&LogConfig>,
+        mode: RecoveryMode,
+    ) -> Result<Arc<Log>> {
         if !self.clean {
             kseg_segment::internal::finish_evictions(&*self.options.backend, &self.folder(partition))?;
         }
         let claim = hooks::check_partition(self, partition)?;
         self.check_id(partition)?;
-        if self.may_have_unsynced_folder.load(Ordering::Relaxed) {
-            self.options.backend.names().sync_dir(&self.path)?;
-        }
         if config.is_some() {
             self.save_partition_config(partition, config)?;
         }
@@ -337,6 +355,7 @@ impl DirInner {
 
     /// Writes the topic id to an existing folder that has none.
     fn add_id(&self, folder: &Path, id: Uuid) -> Result<()> {
+        self.sync_folder_names()?;
         check_end_of_rolling_log(&*self.options.backend, folder)?;
         self.write_id(folder, id)
     }

@@ -71,7 +71,7 @@ use crate::runtime::active_calls::ActiveCalls;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::removals::Removals;
 use crate::runtime::scheduler::DiskScheduler;
-use crate::sync::{AtomicBool, AtomicU64, Mutex};
+use crate::sync::{AtomicU64, Mutex};
 
 /// A function that locks the data directory at a path.
 type Lock = fn(&dyn Namespace, &Path) -> Result<Box<dyn Held>, IoError>;
@@ -195,7 +195,6 @@ impl LogDir {
             store.into_state(&options, path, (anchor, removals), inspector, settings, &background_errors);
         let dir = DirInner {
             damaged_checkpoints: checkpoints.damaged(),
-            may_have_unsynced_folder: AtomicBool::new(false),
             store,
             compaction: Mutex::new(None),
             marks: Mutex::new(marks),

@@ -2,7 +2,7 @@
 //!
 //! | A claim | Relies on | Call |
 //! |---|---|---|
-//! | The recovery point, and a clean shutdown | The names of new segments and snapshots | [`Inner::sync_dir_changes`] |
+//! | The recovery point, and a clean shutdown | The names of the folder, and of new segments and snapshots | [`Inner::sync_dir_changes`] |
 //! | A log start that the checkpoint omits | The removal of the earlier segments | [`Inner::sync_removal`], [`Inner::log_start_to_store`] |
 //! | Any claim after a crash | The renames and truncations of the killed process | [`Inner::sync_inherited`] |
 
@@ -10,6 +10,7 @@ use kseg_format::Offset;
 use kseg_io_backends::Verdict;
 
 use crate::error::{Error, Result};
+use crate::inspect::read_only::lone::parent_of;
 use crate::kafka::partition::Inner;
 use crate::sync::Ordering;
 
@@ -49,6 +50,8 @@ impl Inner {
     /// Syncs the directory if its entries have changed since the last sync.
     pub(crate) fn sync_dir_changes(&self) -> Result<()> {
         let Some(made) = self.unsynced_dir_changes() else { return Ok(()) };
+        self.fence_on(self.sync_folder_name())?;
+
         let synced = match self.backend.names().sync_dir(&self.dir) {
             // The directory was renamed or removed, so this log is being deleted.
             Err(e) if e.verdict() == Verdict::Absent => Ok(()),
@@ -59,6 +62,14 @@ impl Inner {
             self.dir_changes_synced.fetch_max(made, Ordering::Release);
         }
         self.fence_on(synced)
+    }
+
+    /// Syncs the data directory, if it has left that to the first sync of this new folder.
+    pub(super) fn sync_folder_name(&self) -> Result<()> {
+        let is_first = self.dir_changes_synced.load(Ordering::Acquire) == 0;
+        let Some(shared) = self.shared.as_ref().filter(|_| is_first) else { return Ok(()) };
+
+        Ok(shared.folder_names.sync(self.backend.names(), parent_of(&self.dir))?)
     }
 
     /// Runs `remove`, which removes the oldest segments. That needs no sync of its own: it counts as durable after the sync of

@@ -123,6 +123,7 @@ impl Inner {
 
     fn finish_folder_sync(&self, FolderSync { changes, ticket }: FolderSync) -> Result<()> {
         ticket.wait().result?;
+        self.sync_folder_name()?;
         // Concurrent syncs can finish out of order. Pairs with the load in `unsynced_dir_changes`.
         self.dir_changes_synced.fetch_max(changes, Ordering::Release);
         Ok(())
