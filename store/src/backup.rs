@@ -15,6 +15,7 @@ mod evidence;
 mod manifest;
 mod open_store;
 mod other_logs;
+mod output;
 mod positions;
 mod restored;
 mod scan;

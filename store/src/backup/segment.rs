@@ -6,13 +6,14 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use kseg_format::checkpoint::{EpochEntry, print_epochs};
 use kseg_format::{BatchHeader, LeaderEpoch, Offset};
-use kseg_io_backends::{Advice, IoError, Op, OpenHow, RawFile, write_all};
+use kseg_io_backends::{Gather, IoError, Op, OpenHow, RawFile};
 use kseg_log::LogConfig;
 use kseg_log::internal::inspect::{BatchRuns, Run};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use serde::{Deserialize, Serialize};
 
 use super::commit::staged_path;
+use super::output::{AlignedOutput, write};
 use crate::{Backend, Error, Result};
 
 /// The size of a copy from which it is synced at once.
@@ -132,12 +133,17 @@ impl SegmentCopy {
         let staged = *self.staged.get_or_insert(before);
         let paths = self.staged_paths(folder, extension.base);
         let log = backend.open(&paths[0], OpenHow::Create).map_err(Error::storage)?;
-        let indexes = self.scan(extension, |position, batches, _| {
+        let mut output = AlignedOutput::new(&*log, before[0] - staged[0]);
+        let scanned = self.scan(extension, |_, batches, _| {
             let size = batches.len() as u64;
-            write(&*log, position - staged[0], batches)?;
+            output.push(batches)?;
             progress(size);
             Ok(())
-        })?;
+        });
+        let finished = output.finish();
+        let indexes = scanned?;
+        finished?;
+
         if self.size - before[0] >= SYNC_BYTES {
             // The later sync through another handle could miss an error of this writeback.
             log.submit(Op::Flush { metadata: false }).wait().result.map_err(Error::storage)?;
@@ -145,7 +151,7 @@ impl SegmentCopy {
 
         for (n, entries) in (1..).zip(indexes) {
             let file = backend.open(&paths[n], OpenHow::Create).map_err(Error::storage)?;
-            write(&*file, before[n] - staged[n], entries.into())?;
+            write(&*file, before[n] - staged[n], Gather::from_vec(entries))?;
         }
         Ok(())
     }
@@ -229,13 +235,6 @@ impl SegmentCopy {
             (self.indexed_time, self.time_entries) = (Some(entry.0), self.time_entries + 1);
         }
     }
-}
-
-/// Writes `bytes` and starts their writeback, so that the device works during the copy and a slow one holds it back.
-fn write(file: &dyn RawFile, at: u64, bytes: Bytes) -> Result<()> {
-    let range = at..at + bytes.len() as u64;
-    write_all(file, at, bytes.into()).map_err(Error::storage)?;
-    file.submit(Op::Advise { range, how: Advice::WriteBack }).wait().result.map(drop).map_err(Error::storage)
 }
 
 /// Returns the contents of the leader epoch checkpoint for consecutive `segments`, whose records begin at `start`.
