@@ -56,7 +56,7 @@ const OWN_PARTS: &[Part] = &[
 
 /// The parts that `kseg-bench-logs` measures.
 const LOG_PARTS: &[Part] = &[
-    ("logs", |f| f.logs("logs", "--kafka --rows durable-1,durable-64,append-16k,scan-1k,recover")),
+    ("logs", |f| f.logs("logs", "--kafka --rows durable-1,durable-64,append-16k,scan-1k,recover,reopen")),
     ("apps", |f| {
         f.logs(
             "apps",

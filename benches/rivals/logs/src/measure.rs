@@ -94,7 +94,7 @@ pub(crate) fn rounds(args: &Args, row: &Row, entries: &[Entry]) -> Result<Vec<Ve
         if long {
             // These candidates reuse or remove their own files.
             verify(candidate, job, &work)?;
-        } else if !row.workload.reads() || row.workload == Workload::Recover {
+        } else if !row.workload.reads() || row.workload.recovers() {
             verify(candidate, job, &work)?;
             fs::remove_dir_all(&job.dir)?;
         } else if round == rounds {

@@ -18,6 +18,8 @@ pub(crate) enum Workload {
     Replay,
     /// Opening and verifying a cached log that was not closed.
     Recover,
+    /// Opening a cached log after a kill, with the default options. kseg has synced all but its last MiB, and checks only that.
+    Reopen,
     /// One thread appends single records without syncing.
     Buffered { batch_bytes: usize },
     /// Each task waits until its record is durable before it appends the next.
@@ -75,12 +77,16 @@ impl Workload {
     }
 
     pub(crate) fn reads(self) -> bool {
-        matches!(self, Self::Get { .. } | Self::Replay | Self::Recover | Self::Scan)
+        matches!(self, Self::Get { .. } | Self::Replay | Self::Recover | Self::Reopen | Self::Scan)
+    }
+
+    pub(crate) fn recovers(self) -> bool {
+        matches!(self, Self::Recover | Self::Reopen)
     }
 
     /// Returns whether other logs run this workload.
     pub(crate) fn has_peers(self) -> bool {
-        matches!(self, Self::Append { .. } | Self::Get { .. } | Self::Replay | Self::Recover)
+        matches!(self, Self::Append { .. } | Self::Get { .. } | Self::Replay | Self::Recover | Self::Reopen)
     }
 
     /// Returns the number of records per append call in a workload with peers.
@@ -161,6 +167,7 @@ pub(crate) fn all() -> Vec<Row> {
         row("get-16",        "Random 1 KiB reads, 16 records per batch", Get { batch: 16 },       1024, STORE, Named(0.8, PREAD), 30),
         row("scan-1k",       "Scan of 1 KiB records",                    Replay,                  1024, STORE, None, 40),
         row("recover",       "Crash recovery of 1 KiB records",          Recover,                 1024, LOG,   None, 0),
+        row("reopen",        "Opening after a kill, 1 KiB records",      Reopen,                  1024, LOG,   None, 0),
         row("partitions-50", "Durable 4 KiB appends, 50 partitions",     Partitions(50),          4096, STORE_URING, BestOrHalfCpu(1.5), 250),
         row("buffered-100b", "Buffered 100-byte appends",       Buffered { batch_bytes: 64 << 10 }, 100, STORE, Best(0.7), 40),
         row("durable-100b",  "Durable 100-byte appends, 1,000 tasks against 1 writer", Durable { producers: 1000 }, 100, STORE, Best(100.0), 150),

@@ -50,7 +50,7 @@ pub(super) fn entry<A: Adapter>(name: &'static str, about: &'static str) -> Entr
         if job.workload.reads() {
             log.fill(job)?;
         }
-        Ok(Driver { log: (job.workload != Workload::Recover).then_some(log), dir, random: Random::new(2) })
+        Ok(Driver { log: (!job.workload.recovers()).then_some(log), dir, random: Random::new(2) })
     })
 }
 

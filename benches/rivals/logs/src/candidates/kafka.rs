@@ -28,7 +28,7 @@ pub(super) fn entry(jvm: Rc<Jvm>) -> Entry {
         if job.workload.reads() {
             jvm.call(&format!("fill\t{}", job.stored))?;
         }
-        if job.workload == Workload::Recover {
+        if job.workload.recovers() {
             jvm.call("crash")?;
         }
         Ok(log)
@@ -54,10 +54,10 @@ impl Candidate for Opened {
                 self.jvm.call(&format!("append\t{nanos}\t{threads}\t{}", ack == Ack::Synced))
             }
             Workload::Get { .. } => self.jvm.call(&format!("get\t{nanos}")),
-            Workload::Recover => self.open(),
+            Workload::Recover | Workload::Reopen => self.open(),
             _ => self.jvm.call(&format!("scan\t{nanos}")),
         }?);
-        if job.workload == Workload::Recover && work.records != job.stored {
+        if job.workload.recovers() && work.records != job.stored {
             // `read_back` is not called after an error, so close the log here.
             self.jvm.call("crash")?;
             expect("the number of recovered records", job.stored, work.records)?;

@@ -18,6 +18,9 @@ use crate::rows::{Ack, LOG, PREAD, STORE, Workload};
 /// A batch size that holds the records of any one call.
 const BATCH_BYTES: usize = 132 << 10;
 
+/// The number of records that follow the last sync before a kill.
+const UNSYNCED_RECORDS: u64 = 1024;
+
 pub(super) fn entries(workload: Workload) -> Vec<Entry> {
     let (store, log) = (|about| entry::<Store>(STORE, about), |about| entry::<BareLog>(LOG, about));
     match workload {
@@ -33,6 +36,7 @@ pub(super) fn entries(workload: Workload) -> Vec<Entry> {
         }
         Workload::Replay => vec![store("`Reader::next_ref`")],
         Workload::Recover => vec![log("`Log::open_replica`, which also rebuilds the indexes")],
+        Workload::Reopen => vec![log("`Log::open`")],
         _ => Vec::new(),
     }
 }
@@ -117,11 +121,32 @@ pub(super) fn open_backend(job: &Job, dir: &Path) -> Result<Arc<dyn kseg_io_back
     Ok(spec.open_in(dir)?.backend)
 }
 
+impl BareLog {
+    /// Writes the log, syncs it once before its last records, and leaves it as a kill would.
+    fn fill_and_kill(&self, job: &Job) -> Result<()> {
+        let synced_end = job.stored.saturating_sub(UNSYNCED_RECORDS);
+        let mut append = self.appender(job, 0);
+        for numbers in job.batches(job.workload.batch()) {
+            if numbers.contains(&synced_end) {
+                self.log.sync()?;
+            }
+            append(numbers)?;
+        }
+
+        self.log.abandon();
+        Ok(())
+    }
+}
+
 impl Adapter for BareLog {
     fn open(job: &Job, dir: &Path) -> Result<Self> {
         let backend = open_backend(job, dir)?;
         let dir = dir.join(store::PARTITION);
-        let log = Arc::new(Log::open_replica(&dir, OpenOptions::new(backend))?);
+        let options = OpenOptions::new(backend);
+        let log = Arc::new(match job.workload {
+            Workload::Reopen => Log::open(&dir, options)?,
+            _ => Log::open_replica(&dir, options)?,
+        });
         Ok(BareLog {
             log,
             file: File::open(dir.join(FIRST_SEGMENT))?,
@@ -147,6 +172,10 @@ impl Adapter for BareLog {
     }
 
     fn fill(&mut self, job: &Job) -> Result<()> {
+        if job.workload == Workload::Reopen {
+            return self.fill_and_kill(job);
+        }
+
         job.batches(job.workload.batch()).try_for_each(self.appender(job, 0))?;
         if job.workload == Workload::Recover {
             // A flush would move the recovery point.

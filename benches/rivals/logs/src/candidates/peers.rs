@@ -18,7 +18,7 @@ use super::driver::entry;
 use crate::rows::{Ack, Workload};
 
 pub(super) fn entries(workload: Workload) -> Vec<Entry> {
-    let recover = workload == Workload::Recover;
+    let recover = workload.recovers();
     let synced = workload.ack() == Ack::Synced;
     let get = matches!(workload, Workload::Get { .. });
 

@@ -38,7 +38,10 @@ const FAILED: &str = "an earlier error closed the journal";
 
 /// Returns whether the journal can run `workload`. It writes a partial page only with a sync, and recovers only its tail.
 pub(super) fn runs(workload: Workload) -> bool {
-    !matches!(workload, Workload::Recover | Workload::Append { batch: 1, ack: Ack::Written, .. })
+    !matches!(
+        workload,
+        Workload::Recover | Workload::Reopen | Workload::Append { batch: 1, ack: Ack::Written, .. }
+    )
 }
 
 pub(super) struct Log {
