@@ -388,7 +388,11 @@ impl Output {
             return Ok(&[]);
         }
 
-        let padding = if self.plan.pads_streams { state.stream.padding(bytes.clone(), state.drained) } else { 0 };
+        if !self.plan.pads_streams {
+            return Ok(&[]);
+        }
+
+        let padding = state.stream.padding(bytes.clone(), state.drained);
         state.padded_end = state.padded_end.max(bytes.end + padding);
         Ok(&PADDING[..padding as usize])
     }
@@ -478,9 +482,13 @@ mod tests {
 
         let state = file.state.lock();
         assert_eq!(state.written_back, 2 * u64::from(WRITE_BEHIND));
-        let log_plan = kseg_io_backends::open("default").unwrap().open(&path, OpenHow::Write).unwrap().caps().plan;
-        let zeros = if log_plan.pads_streams { &PADDING[..] } else { &[] };
-        assert!(fs::read(&path).unwrap() == [&chunk.repeat(9), zeros].concat());
+        let mut expected = chunk.repeat(9);
+        expected.resize(expected.len().max(state.padded_end as usize), 0);
+        assert!(fs::read(&path).unwrap() == expected);
+
+        let log_file = kseg_io_backends::open("default").unwrap().open(&path, OpenHow::Write).unwrap();
+        let log_plan = log_file.caps().plan;
+        assert_eq!(state.padded_end > 0, log_plan.pads_streams);
         assert_eq!(state.reserved > state.end, matches!(log_plan.space, Space::Grown(_)));
     }
 }

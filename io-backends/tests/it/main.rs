@@ -51,6 +51,8 @@ mod skip;
 mod skipping;
 mod space;
 mod stalls;
+#[cfg(feature = "simulation")]
+mod streams;
 #[cfg(feature = "testing")]
 #[path = "../support/sweep.rs"]
 mod sweep;

@@ -36,7 +36,7 @@ pub(crate) const ROWS: &[Row<Dir>] = &[
     Row::new("truncation", Dir::truncate).after(Dir::append).pinned(&[(Calls, 16), (Syncs, 1)]),
     Row::new("roll", |dir: &mut Dir| _ = dir.log.roll(None).unwrap())
         .after(Dir::append)
-        .pinned(&[(Calls, 34), (Syncs, 7)]),
+        .pinned(&[(Calls, 33), (Syncs, 7)]),
     Row::new("retention", |dir: &mut Dir| assert_eq!(dir.log.delete_old_segments().unwrap().deleted, 0)),
     Row::new("checkpoint", |dir: &mut Dir| dir.dir.checkpoint().unwrap()).linear_in(&[Partitions]),
     Row::new("compaction of all logs", Dir::compact_all).after(Dir::overwrite_keys).linear_in(&[Partitions]),

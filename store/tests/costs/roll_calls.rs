@@ -20,12 +20,12 @@ pub(crate) const ROWS: &[Row<Writers>] = &[
     Row::new("durable append to a standalone log", Writers::commit_to_log).pinned(&[(Calls, 4), (Syncs, 1)]),
     Row::new("roll of a standalone log", Writers::roll_log)
         .after(Writers::append_to_log)
-        .pinned(&[(Calls, 33), (Syncs, 6)]),
+        .pinned(&[(Calls, 32), (Syncs, 6)]),
     Row::new("durable append to a standalone log after a roll", Writers::commit_to_log)
         .after(Writers::start_log_segment)
         .pinned(&[(Calls, 14), (Syncs, 2)]),
     Row::new("roll of a store's partition, with an append and its flush", Writers::roll_partition)
-        .pinned(&[(Calls, 37), (Syncs, 8)]),
+        .pinned(&[(Calls, 36), (Syncs, 8)]),
 ];
 
 pub(crate) struct Writers {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kseg_io_backends::internal::env;
 use kseg_io_backends::internal::env::simulation;
-use kseg_io_backends::{Metered, PowerLoss};
+use kseg_io_backends::{Backend, Metered, OpenHow, PowerLoss};
 use kseg_store::StoreBuilder;
 
 use crate::cost::{Cost, Count};
@@ -193,10 +193,17 @@ pub(crate) fn check<S: Subject>(rows: &'static [Row<S>]) {
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }
 
+/// Returns a disk like the default backend. A simulation would pad these small appends, and a real file does not.
+fn default_disk() -> PowerLoss {
+    let imitation = PowerLoss::imitating(StoreBuilder::DEFAULT_BACKEND.parse().unwrap(), 0);
+    let mut plan = imitation.open("/file".as_ref(), OpenHow::Create).unwrap().caps().plan;
+    plan.pads_streams = false;
+    PowerLoss::with_plan(plan)
+}
+
 fn run<S: Subject>(rows: &'static [Row<S>], size: Size) -> Vec<Sample<S>> {
     simulation::run(0, move || {
-        let spec = StoreBuilder::DEFAULT_BACKEND.parse().unwrap();
-        let disk = Arc::new(Metered::new(Arc::new(PowerLoss::imitating(spec, 0))));
+        let disk = Arc::new(Metered::new(Arc::new(default_disk())));
         let mut subject = S::open(disk.clone(), size);
         subject.fill();
         subject.close();

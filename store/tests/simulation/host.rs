@@ -120,6 +120,7 @@ impl Host {
         let disk = if plan.config.backend == "through" {
             let mut appends = AppendPlan::PLAIN;
             appends.zeroed_auto = true;
+            appends.pads_streams = true;
             appends.through_commits = true;
             PowerLoss::with_plan(appends)
         } else {

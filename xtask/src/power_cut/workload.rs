@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::sync::Arc;
 
 use kseg_io_backends::{Call, Fault, Faulty};
-use kseg_store::{Partition, Record, Store, TopicConfig};
+use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
 
 use crate::{ACKS, Result};
 
@@ -18,6 +18,10 @@ const SMALL: u64 = 12;
 /// Records per round that are appended without waiting. Two rounds overflow a segment.
 const LARGE: u64 = 4;
 const ROUND: u64 = MEDIUM + SMALL + LARGE;
+
+/// Records that a buffered topic gets before each round, with one flush. This is a run that `zeroed=auto` pads, so that the flush stores
+/// zeros and the next round overwrites them.
+const STREAM: u64 = 40;
 
 /// The partitions that get a small record together with each record of partition 0 in every other round.
 const SIDES: u32 = 2;
@@ -47,6 +51,35 @@ fn partitions(store: &Store) -> Result<Vec<Partition>> {
     Ok(store.topic_with("events", config.partitions(1 + SIDES))?.partitions())
 }
 
+fn stream(store: &Store) -> Result<Partition> {
+    let config = TopicConfig::new().durability(Durability::Buffered).set("segment.index.bytes", 1 << 16);
+    Ok(store.topic_with("stream", config.segment_bytes(1200 << 10))?.partition(0)?)
+}
+
+fn stream_value(offset: u64) -> Vec<u8> {
+    format!("{offset:08} ").repeat(1100).into_bytes()
+}
+
+fn write_stream(stream: &Partition) -> Result {
+    let first = stream.end_offset();
+    for offset in first..first + STREAM {
+        stream.append(Record::new(stream_value(offset)))?.wait()?;
+    }
+    Ok(stream.flush_to_segments()?)
+}
+
+/// Verifies the records of the stream, and returns their number.
+fn read_stream(stream: &Partition) -> Result<u64> {
+    let mut found = 0;
+    for record in stream.read_all()? {
+        if record?.value() != Some(&stream_value(found)) {
+            return Err(format!("the stream has a wrong record at offset {found}").into());
+        }
+        found += 1;
+    }
+    Ok(found)
+}
+
 fn segments() -> Result<usize> {
     let entries = fs::read_dir(format!("{DATA}/events-0"))?.collect::<std::io::Result<Vec<_>>>()?;
     Ok(entries.iter().filter(|entry| entry.path().extension().is_some_and(|name| name == "log")).count())
@@ -65,6 +98,7 @@ pub(crate) fn write(spec: &str, rolls: usize, remove_syncs: bool) -> Result {
         }
         let store = builder.open(DATA)?;
         let partitions = partitions(&store)?;
+        let stream = stream(&store)?;
         let append = |offset| {
             let sides = partitions[1..].iter().filter(|_| is_shared(offset));
             let mut acks: Vec<_> =
@@ -73,6 +107,7 @@ pub(crate) fn write(spec: &str, rolls: usize, remove_syncs: bool) -> Result {
             acks
         };
         while segments()? <= rolls {
+            write_stream(&stream)?;
             for count in [1; (MEDIUM + SMALL) as usize].into_iter().chain([LARGE]) {
                 let appended: Vec<_> = (next..next + count).map(append).collect();
                 if count == LARGE && next / ROUND % 4 == 1 {
@@ -120,6 +155,7 @@ pub(crate) fn recover(spec: &str) -> Result<u64> {
         }
         found = offsets.next().map_or(found, |missing| missing.min(found));
     }
+    let streamed_rounds = read_stream(&stream(&store)?)? / STREAM;
     store.close()?;
-    Ok(found)
+    Ok(found.min(streamed_rounds * ROUND))
 }
