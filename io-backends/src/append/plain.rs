@@ -14,6 +14,7 @@ use crate::append::group_commit::{GroupCommit, SyncHandle, SyncTarget};
 use crate::append::marks::Marks;
 use crate::append::preallocate::Preallocator;
 use crate::append::state::FileState;
+use crate::append::stream::CHUNK_MAX;
 use crate::append::truncate::{self, Truncate};
 use crate::append::zero_fill::ZeroFill;
 use crate::append::{Appender, append_failed, end_of, read_accepted, write_behind};
@@ -104,7 +105,8 @@ impl Appender for PlainAppender {
                 writer.zeros.prepare_map(&*self.state.file, start..end, self.state.marks.durable());
             prepared.map_err(|error| self.state.fence("append", error))?;
         } else if self.plan.pads_streams && !self.plan.through {
-            let padded = writer.zeros.pad_stream(&*self.state.file, start..end, &data, self.state.marks.durable());
+            let padded =
+                writer.zeros.pad_stream(&*self.state.file, start..end, &data, self.state.marks.durable());
             written = padded.map_err(|error| self.state.fence("append", error.with_range(start, size)))?;
         }
         if written > 0 {
@@ -116,7 +118,9 @@ impl Appender for PlainAppender {
             Ok(_) => {
                 writer.accepted = end;
                 self.state.marks.accept(end);
-                write_behind(&*self.state.file, self.plan.write_behind, &mut writer.advised, end);
+                // The folio of the last chunk would be written with its zeros.
+                let filled = if self.plan.pads_streams { end - end % CHUNK_MAX } else { end };
+                write_behind(&*self.state.file, self.plan.write_behind, &mut writer.advised, filled);
                 Ok(start..end)
             }
             Err(error) => Err(self.write_failed(&mut writer, start, size, error)),

@@ -23,6 +23,8 @@ use std::time::Duration;
 use crate::os::writeback;
 use crate::sync::env::{Instant, is_simulated};
 
+/// The writeback job leaves the last unit of a file alone, so it never writes the zeros of a chunk that is no larger.
+pub(super) const CHUNK_MAX: u64 = writeback::UNIT;
 /// The longest time that a chunk of a run may take.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -34,8 +36,7 @@ struct Sizes {
     run_chunks: u64,
 }
 
-/// The writeback job leaves the last unit of a file alone, so it never writes zeros of a chunk that is no larger.
-const REAL: Sizes = Sizes { chunk_min: 16 << 10, chunk_max: writeback::UNIT, run_chunks: 20 };
+const REAL: Sizes = Sizes { chunk_min: 16 << 10, chunk_max: CHUNK_MAX, run_chunks: 20 };
 /// A simulation would rarely get that far.
 const SIMULATED: Sizes = Sizes { chunk_min: 128, chunk_max: 4096, run_chunks: 1 };
 
@@ -129,7 +130,8 @@ mod tests {
             }
         }
 
-        let expected = (22..=41).map(|n| n * 16).chain((21..=41).map(|n| n * 32)).chain((21..=33).map(|n| n * 64));
+        let expected =
+            (22..=41).map(|n| n * 16).chain((21..=41).map(|n| n * 32)).chain((21..=33).map(|n| n * 64));
         assert_eq!(ends, Vec::from_iter(expected));
     }
 

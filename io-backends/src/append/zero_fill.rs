@@ -26,6 +26,7 @@ const SYNCS_MIN: u32 = 8;
 /// The largest step. Larger steps add latency to one append without raising throughput.
 const STEP_MAX: u64 = 256 << 10;
 const PAGE: u64 = 4096;
+const FOLIO: u64 = 64 << 10;
 /// Zeros stop at the maximum size of a Kafka segment, because a longer file could not be opened after a crash.
 const END_MAX: u64 = i32::MAX as u64;
 
@@ -157,7 +158,11 @@ impl ZeroFill {
             return Ok(0);
         }
 
-        if padded_end <= bytes.end.max(self.end) { Ok(0) } else { self.write_padded(file, bytes, data, padded_end) }
+        if padded_end <= bytes.end.max(self.end) {
+            Ok(0)
+        } else {
+            self.write_padded(file, bytes, data, padded_end)
+        }
     }
 
     #[cold]
@@ -220,5 +225,10 @@ fn appends_min() -> u32 {
 
 /// Returns the end of the zeros after `end`. The step grows with the data since `origin`, so a small file stays small.
 fn step_end(end: u64, origin: u64) -> u64 {
-    (end + end.saturating_sub(origin).min(STEP_MAX)).next_multiple_of(PAGE).min(END_MAX)
+    let step = end.saturating_sub(origin).min(STEP_MAX);
+    let far = end + step;
+
+    // An aligned step gets fewer and larger folios.
+    let aligned = if step == STEP_MAX { far - far % FOLIO } else { far.next_multiple_of(PAGE) };
+    aligned.min(END_MAX)
 }

@@ -25,7 +25,7 @@ use crate::engine::std_namespace::StdNames;
 use crate::error::{IoError, Verdict};
 use crate::op::{Advice, Done, Gather, Op, Reserve, Through};
 use crate::os::activity::count_other_calls;
-use crate::os::anchor::resolve;
+use crate::os::anchor::{file_system_at, resolve};
 use crate::os::copy_up::{CopyUp, open_uncopied};
 use crate::os::create::{self, Opened};
 use crate::os::direct_io::Direct;
@@ -139,7 +139,7 @@ impl StdFile {
         options.read(true).write(how != OpenHow::Read);
         let real = &*resolve(path);
         if matches!(how, OpenHow::Write | OpenHow::Create)
-            && platform::file_system_at(real).copies_on_change()
+            && file_system_at(path).copies_on_change()
             && let Some(file) = StdFile::uncopied(path, real, modes)
         {
             return Ok(file);

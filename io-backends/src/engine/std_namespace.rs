@@ -16,7 +16,7 @@ use crate::backend::real_path::canonical;
 use crate::backend::{Entry, Kind, Namespace, Stat, combine};
 use crate::error::{IoError, Verdict};
 use crate::op::Done;
-use crate::os::anchor::resolve;
+use crate::os::anchor::{file_system_at, resolve};
 use crate::os::create;
 use crate::os::file_sync::FileSync;
 use crate::os::inode::Inode;
@@ -206,7 +206,7 @@ impl Namespace for StdNames {
     }
 
     fn copies_on_change(&self, path: &Path) -> bool {
-        platform::file_system_at(&resolve(path)).copies_on_change()
+        file_system_at(path).copies_on_change()
     }
 
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {

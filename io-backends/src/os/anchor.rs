@@ -16,6 +16,8 @@ use std::time::SystemTime;
 use rustix::fs::OFlags;
 
 use crate::os::create::open_dir;
+use crate::os::file_system::FileSystem;
+use crate::os::platform;
 use crate::sync::DiskId;
 use crate::sync::real;
 
@@ -38,7 +40,7 @@ pub(crate) enum Scope {
     /// Paths are used as given, and the last one is recorded.
     Trace(Option<PathBuf>),
     /// The prefix `root` is replaced by `link`, which leads to the open directory.
-    Redirect { root: Arc<Path>, link: PathBuf, _open: Arc<File> },
+    Redirect { root: Arc<Path>, link: PathBuf, file_system: FileSystem, _open: Arc<File> },
 }
 
 impl Scope {
@@ -76,6 +78,15 @@ pub(crate) fn resolve(path: &Path) -> Cow<'_, Path> {
     redirected.ok().flatten().map_or(Cow::Borrowed(path), Cow::Owned)
 }
 
+/// Returns the file system of `path`. In an open directory, that takes no system call and ignores mounts below it.
+pub(crate) fn file_system_at(path: &Path) -> FileSystem {
+    let known = SCOPE.try_with(|scope| match &*scope.borrow() {
+        Scope::Redirect { root, file_system, .. } if path.starts_with(root) => Some(*file_system),
+        _ => None,
+    });
+    known.ok().flatten().unwrap_or_else(|| platform::file_system_at(&resolve(path)))
+}
+
 /// A directory, identified independently of its path.
 #[derive(Debug)]
 pub(crate) struct Anchor {
@@ -84,6 +95,7 @@ pub(crate) struct Anchor {
     key: (u64, u64),
     /// Whether calls reach the engine on the caller's thread, where it can see the scope.
     redirects: bool,
+    file_system: FileSystem,
     handle: real::Mutex<Handle>,
 }
 
@@ -102,6 +114,7 @@ impl Anchor {
             root: root.into(),
             key,
             redirects,
+            file_system: platform::file_system(&dir),
             handle: real::Mutex::new(Handle::Open(Arc::new(dir))),
         })
     }
@@ -124,7 +137,7 @@ impl Anchor {
         (self.redirects && cfg!(not(portable)) && SCOPE.try_with(|_| ()).is_ok()).then(|| {
             // Unlike `/proc/self`, this also works after the main thread has exited.
             let link = PathBuf::from(format!("/proc/thread-self/fd/{}", dir.as_raw_fd()));
-            Scope::Redirect { root: Arc::clone(&self.root), link, _open: dir }
+            Scope::Redirect { root: Arc::clone(&self.root), link, file_system: self.file_system, _open: dir }
         })
     }
 

@@ -61,7 +61,8 @@ pub struct Options {
     /// Conflicts with `preallocate`, `mmap` and `memory`.
     pub zeroed: Option<u32>,
     /// `zeroed=auto`: writes zeros in advance only on ext4 and XFS, after eight consecutive syncs of at most 16 KiB.
-    /// The step grows with the data, up to 256 KiB. Requires `mmap`, or `std` without a cache mode or `dsync`.
+    /// The step grows with the data, up to 256 KiB. It also pads an unsynced stream with up to 64 KiB of zeros, where that gives it
+    /// large folios. Requires `mmap`, or `std` without a cache mode or `dsync`.
     pub zeroed_auto: bool,
     /// `dsync`: whether every write is durable on completion (`RWF_DSYNC`). Default: `off`. Conflicts with `mmap` and `memory`.
     pub dsync: Option<bool>,
