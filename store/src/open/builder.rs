@@ -107,7 +107,7 @@ impl Store {
 impl StoreBuilder {
     /// The backend that a store uses unless another one is selected.
     ///
-    /// `zeroed=auto` speeds up small durable appends by writing up to 260 KiB of zeros after the end of an active
+    /// `zeroed=auto` speeds up small durable appends and streams by writing up to 260 KiB of zeros after the end of an active
     /// segment. `dirty` bounds the store's unwritten data, so that a stream, a roll or compaction cannot stall
     /// other writers.
     pub const DEFAULT_BACKEND: &str = "std,zeroed=auto,dirty=32m";
