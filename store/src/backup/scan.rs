@@ -512,7 +512,12 @@ impl Source for Directory {
 
         if self.accepts_damage && !self.is_locked() {
             for (partition, span) in &mut cut.partitions {
-                span.expected_end = span.expected_end.max(self.end_after_damage(partition, span.stored_end)?);
+                let hidden_end = self.end_after_damage(partition, span.stored_end)?;
+                // A writer can have appended those batches since the scan, and has then left no damage before them.
+                if hidden_end > span.stored_end && self.end(partition, span.stored_end)?.0 <= span.stored_end
+                {
+                    span.expected_end = span.expected_end.max(hidden_end);
+                }
             }
         }
         Ok(cut)

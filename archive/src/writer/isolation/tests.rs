@@ -79,6 +79,29 @@ fn a_segment_that_keeps_vanishing_is_left_out_of_a_late_cut() {
 }
 
 #[test]
+fn records_that_a_writer_adds_during_a_cut_are_no_loss() {
+    let append_and_close = |disk: Arc<dyn Backend>| {
+        let store = Store::builder().custom_backend(disk).open("/data").unwrap();
+        store.topic("bad").unwrap().append(Record::new("later")).unwrap().wait().unwrap();
+        store.close().unwrap();
+    };
+
+    for chosen in 0..cut_with(&disk(true), |_| false).1 {
+        let disk = disk(true);
+        let written = disk.clone();
+        let (cut, _) = cut_with(&disk, move |call| {
+            if call == chosen {
+                append_and_close(written.clone());
+            }
+            false
+        });
+
+        let is_whole = cut.partitions.values().all(|span| span.expected_end <= span.end);
+        assert!(is_whole && cut.unreadable.is_empty(), "call {chosen}: {:?}", cut.partitions);
+    }
+}
+
+#[test]
 fn a_healthy_cut_makes_no_further_call() {
     let disk = disk(true);
     let count = |take: fn(&mut Directory) -> bool| {
