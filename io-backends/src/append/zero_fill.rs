@@ -154,7 +154,7 @@ impl ZeroFill {
         // Zeros must follow an overwrite from its start, or other processes would not take a part of it for an unfinished write.
         if bytes.end == self.end && !bytes.is_empty() && bytes.end < END_MAX {
             self.has_padded_stream = true;
-            self.write_zeros(file, bytes.end..padded_end.max(bytes.end + 1))?;
+            self.write_zeros(file, bytes.start, padded_end.max(bytes.end + 1))?;
             return Ok(0);
         }
 
@@ -188,17 +188,19 @@ impl ZeroFill {
 
     /// Writes the next step of zeros for an append at `bytes`. Returns `false` after a shortage.
     fn write_ahead(&mut self, file: &dyn RawFile, bytes: Range<u64>, origin: u64) -> Result<bool, IoError> {
-        self.write_zeros(file, bytes.start.max(self.end)..step_end(bytes.end, origin))
+        self.write_zeros(file, bytes.start, step_end(bytes.end, origin))
     }
 
-    /// Writes zeros to the start of `range`. Returns `false` after a shortage.
-    fn write_zeros(&mut self, file: &dyn RawFile, range: Range<u64>) -> Result<bool, IoError> {
-        let len = range.end.saturating_sub(range.start).min(ZEROS.len() as u64);
-        if len == 0 {
+    /// Extends the zeros towards `end`, for an append at `start`. Returns `false` after a shortage.
+    fn write_zeros(&mut self, file: &dyn RawFile, start: u64, end: u64) -> Result<bool, IoError> {
+        if end <= start.max(self.end) {
             return Ok(true);
         }
 
-        let written = self.write(file, range.start, ZEROS.slice(..len as usize).into())?;
+        // The last zero is written again. A write that starts at the limit on file sizes would raise `SIGXFSZ`, instead of being short.
+        let from = start.max(self.end.saturating_sub(1));
+        let len = (end - from).min(ZEROS.len() as u64);
+        let written = self.write(file, from, ZEROS.slice(..len as usize).into())?;
         Ok(written.is_some())
     }
 

@@ -5,9 +5,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kseg_io_backends::custom::{Wrapped, Wrapper};
 use kseg_io_backends::internal::env::simulation;
 use kseg_io_backends::{
-    Appender, Backend, Call, Fault, Faulty, OpenHow, PowerLoss, RawFile, Verdict, appender, open_appender,
+    Appender, Backend, Call, Done, Fault, Faulty, Gather, OpenHow, PowerLoss, RawFile, Through, Verdict,
+    appender, open_appender,
 };
 
 const PATH: &str = "/0.log";
@@ -111,6 +113,39 @@ fn zeros_that_do_not_fit_fail_no_append() {
         disk.set_space(None);
         append(&*log, 1000);
         assert_eq!(log.flush().unwrap(), accepted + 1000);
+    });
+}
+
+#[test]
+fn no_write_of_zeros_starts_at_a_size_limit_that_the_appends_keep() {
+    /// Imitates `RLIMIT_FSIZE`.
+    #[derive(Debug)]
+    struct SizeLimit(u64);
+
+    impl Wrapper for SizeLimit {
+        const CHANGES_BYTES: bool = false;
+
+        fn write_at(&self, file: &dyn RawFile, at: u64, data: Gather, through: Through) -> Done {
+            assert!(at < self.0, "a write at {at} would raise SIGXFSZ");
+            let mut bytes = data.parts().concat();
+            bytes.truncate((self.0 - at) as usize);
+            Done::written(file.write(at, Gather::from_vec(bytes), through).result, data)
+        }
+    }
+
+    simulation::run(0, || {
+        for (count, is_synced) in (1..=64).flat_map(|count| [(count, false), (count, true)]) {
+            let disk = Wrapped::new(Arc::new(disk("default")), SizeLimit(count * 256));
+            let log = appender(disk.open(Path::new(PATH), OpenHow::CreateNew).unwrap(), 0).unwrap();
+
+            for _ in 0..count {
+                append(&*log, 256);
+                if is_synced {
+                    log.flush().unwrap();
+                }
+            }
+            assert_eq!((log.marks().accepted(), padding(&*log)), (count * 256, 0));
+        }
     });
 }
 

@@ -8,7 +8,8 @@
 //! - The recovery point describes segments only. `Log::durable_offset` also counts the journal.
 //! - Nothing can fail between a durable entry and its tails, so a store never undoes a commit. No checkpoint runs between
 //!   the two.
-//! - A single partition uses the journal too. It is as fast as a zeroed segment, and its records can be compressed together.
+//! - A single partition uses the journal too. Its small records can then share a batch. A store sends only the larger commits of a lone
+//!   writer to the segment.
 //!
 //! Lock order: a log's gate, `freeing`, `applying`, `publishing`, the log's other locks.
 

@@ -23,7 +23,7 @@
 //!
 //! | Event | Effect |
 //! |---|---|
-//! | Roll | The zeros are removed. If the segment has durable records, its length is synced before the next segment is created |
+//! | Roll | The zeros are removed. If all of the segment is durable, its length is synced before the next segment is created |
 //! | Clean shutdown | The zeros are removed and the length is synced |
 //! | Power loss during a write | Any of its sectors may remain zero. The log ends before the first incomplete batch. A read-only reader may report that batch as corrupt until recovery runs |
 //! | Truncation by recovery | The length is synced before the next append, so removed batches do not reappear |
