@@ -160,8 +160,6 @@ fn only_a_log_with_unflushed_records_has_a_flush_timer() {
     in_each_owner(
         || bench.options(),
         |log| {
-            // An append in a new epoch would start a timer for the epoch's file.
-            log.assign_epoch(LeaderEpoch::new(0), Offset::ZERO).unwrap();
             let others = bench.scheduler.waiting();
             log.update_config(config(&[("flush.ms", "10")])).unwrap();
             assert_eq!(bench.scheduler.waiting(), others);

@@ -824,7 +824,6 @@ fn a_full_disk_keeps_producers_aborts_and_epochs() {
     for opener in [Opener::Log, Opener::UnreplicatedLog, Opener::Dir] {
         let disk = Simulated::new("std", 0);
         let first = Opened::new(&disk, opener);
-        first.log.assign_epoch(LeaderEpoch::new(0), Offset::ZERO).unwrap();
         Draft::new(1).of(7, 0, 0).transactional().lead(&first.log).unwrap();
         let abort = marker_bytes(0, (7, 0), false, 0);
         first.log.append_as_leader(abort, LeaderEpoch::new(0), Origin::Coordinator).unwrap();

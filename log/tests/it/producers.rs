@@ -184,7 +184,6 @@ fn idle_producers_expire_until_the_log_is_closed() {
         Log::open_replica(std::path::Path::new(DIR), options).expect("a log")
     };
     let log = open();
-    log.assign_epoch(LeaderEpoch::new(0), Offset::ZERO).expect("an epoch, which then needs no timer");
     Draft::new(1).of(1, 0, 0).times(&[10_000_000]).lead(&log).expect("an append");
     bench.scheduler.advance(199);
     assert_eq!(producers(&log).len(), 1);

@@ -24,10 +24,6 @@ use crate::sync::Ordering;
 /// The free disk space from which a store removes deleted records from its epoch checkpoint.
 const TRIM_SPACE_MIN: u64 = 1 << 20;
 
-/// The time after which the epoch of an append is written. A new leader appends to many logs at once, and two syncs for each of
-/// them would slow those appends.
-const NEW_EPOCH_DELAY_MS: u64 = 5000;
-
 /// # Leader epochs
 impl Log {
     /// Records that leader epoch `epoch` starts at `offset`, and writes the leader epoch checkpoint.
@@ -257,7 +253,7 @@ impl Inner {
 
         self.assign_in_memory(epoch, offset)?;
         self.has_unwritten_epoch.store(true, Ordering::Release);
-        self.write_epochs_after(deferred, NEW_EPOCH_DELAY_MS);
+        deferred.for_append(|deferred| self.write_epochs_later(deferred));
         Ok(())
     }
 
@@ -307,11 +303,7 @@ impl Inner {
 
     /// Writes the epoch checkpoint in the background. Until then, the file may have stale epochs outside the log.
     pub(crate) fn write_epochs_later(self: &Arc<Self>, deferred: &mut Deferred) {
-        self.write_epochs_after(deferred, 0);
-    }
-
-    fn write_epochs_after(self: &Arc<Self>, deferred: &mut Deferred, delay_ms: u64) {
-        self.defer_file_task(deferred, "leader-epoch-cache-flush", delay_ms, |log| {
+        self.defer_file_task(deferred, "leader-epoch-cache-flush", 0, |log| {
             match log.write_epochs() {
                 // The directory has been deleted.
                 Err(Error::Io(error)) if error.verdict() == Verdict::Absent => Ok(()),
