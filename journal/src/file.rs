@@ -138,6 +138,10 @@ impl JournalFile {
         caps.write_through && caps.plan.through_commits
     }
 
+    pub(crate) fn has_zeros_for_syncs(&self) -> bool {
+        self.0.caps().plan.zeroed_auto
+    }
+
     /// Works like [`write_frame`](Self::write_frame), with one call that makes the frame durable, but no other write.
     ///
     /// Returns `false` if the frame was not written completely.

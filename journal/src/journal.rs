@@ -67,6 +67,7 @@ pub struct Journal {
     file_size_max: u64,
     /// Whether a frame is written with one write-through call where that is enough.
     writes_through: bool,
+    has_zeros_for_syncs: bool,
     state: Mutex<State>,
     /// Notified when a frame is finished, and when `sealing` is cleared.
     changed: Condvar,
@@ -256,6 +257,7 @@ impl Journal {
         let [first, second] = paths;
         let names = [(first, active.file.identity()), (second, other.file.identity())];
         let writes_through = active.file.prefers_write_through();
+        let has_zeros_for_syncs = active.file.has_zeros_for_syncs();
         let state = State {
             active,
             other,
@@ -276,6 +278,7 @@ impl Journal {
             names,
             file_size_max: size_max / 2 / START * START,
             writes_through,
+            has_zeros_for_syncs,
             state: Mutex::new(state),
             changed: Condvar::new(),
             checkpointing: Mutex::new(Some(lock)),
@@ -465,6 +468,12 @@ impl Journal {
     #[doc(hidden)]
     pub fn syncs(&self) -> (u64, Duration) {
         self.state.lock().syncs
+    }
+
+    /// Returns whether the backend writes zeros ahead of the small syncs of other files on this file system. Does no I/O.
+    #[doc(hidden)]
+    pub fn has_zeros_for_syncs(&self) -> bool {
+        self.has_zeros_for_syncs
     }
 
     /// Frees the full half of the journal, if there is one. Commits continue meanwhile.

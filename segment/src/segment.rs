@@ -225,12 +225,6 @@ impl Segment {
         self.log.check_name()
     }
 
-    /// Returns whether the backend writes zeros ahead of repeated small syncs. The result is `false` if the file cannot be opened.
-    #[doc(hidden)]
-    pub fn has_zeros_for_syncs(&self) -> bool {
-        self.log.open().is_ok_and(|open| open.file().caps().plan.zeroed_auto)
-    }
-
     /// Returns a counter that [`truncate_to`](Self::truncate_to) increments. If it changes during a read, the
     /// read must be repeated.
     #[doc(hidden)]

@@ -37,7 +37,7 @@ fn mmap_and_the_bare_loop_save_the_system_call_of_a_small_operation() {
 #[test]
 fn small_batches_on_a_log_have_a_mapped_reference() {
     for row in rows("--batch-size 100 --sync 100") {
-        assert_eq!(entrant(&row, MMAP).unwrap()["reference"], "bare mmap,dirty=32m");
+        assert_eq!(entrant(&row, MMAP).unwrap()["reference"], format!("bare {MMAP}"));
     }
 }
 

@@ -130,6 +130,12 @@ impl LogDir {
     pub fn journal_syncs(&self) -> (u64, std::time::Duration) {
         self.inner.store.journal.created().map(|journal| journal.syncs()).unwrap_or_default()
     }
+
+    /// Returns whether small syncs of a segment overwrite zeros, as those of the journal do. Is `false` until there is a journal.
+    #[doc(hidden)]
+    pub fn has_zeros_for_syncs(&self) -> bool {
+        self.inner.store.journal.created().is_some_and(|journal| journal.has_zeros_for_syncs())
+    }
 }
 
 fn commit_logs(journal: &Arc<SharedJournal>, logs: &[&Log]) -> Vec<Result<()>> {

@@ -59,12 +59,6 @@ impl Log {
         self.inner.check_no_dropped_records()
     }
 
-    /// Returns whether small flushes overwrite zeros, so that they change no metadata.
-    #[doc(hidden)]
-    pub fn has_zeros_for_syncs(&self) -> bool {
-        self.inner.segments().active().is_some_and(|active| active.has_zeros_for_syncs())
-    }
-
     /// Writes the newest index entries to their files, for other programs that read them.
     ///
     /// The files of the active segment can otherwise lack a few hundred entries. Entries that cannot be written stay in

@@ -221,7 +221,9 @@ impl Committer {
         let started = (listed.len() >= CONGESTED_QUEUES).then(Instant::now);
         let mut wakeups = group.run();
         wakeups.add_threads(threads);
-        lone.note_group(&group.queues, group.bytes);
+        if self.dir.has_zeros_for_syncs() {
+            lone.note_group(&group.queues, group.bytes);
+        }
 
         let mut state = self.state.lock();
         state.lone = lone;

@@ -43,7 +43,7 @@ impl LoneWriter {
         }
 
         self.commits = self.commits.saturating_add(1);
-        if self.is_long() && queue.log.has_zeros_for_syncs() {
+        if self.is_long() {
             queue.state.lock().is_lone = true;
         }
     }
