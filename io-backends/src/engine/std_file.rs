@@ -243,6 +243,9 @@ impl StdFile {
     /// Counts a write towards the backend's limit. Blocks while the backend is over it.
     pub(crate) fn count_write(&self, range: Range<u64>, route: Route, through: Through) {
         match (&self.tracked, through) {
+            (Some(tracked), Through::No) if self.modes.plan.pads_streams => {
+                tracked.wrote_padded(range, route)
+            }
             (Some(tracked), Through::No) => tracked.wrote(range, route),
             (Some(tracked), Through::Data) => tracked.note_durable(range.end - range.start),
             (None, _) => {}

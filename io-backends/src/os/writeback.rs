@@ -13,7 +13,7 @@
 //!
 //! The other half of the limit is for the bytes that are being written. Direct writes need only the sync, so the job passes over them.
 //!
-//! Appended bytes count once a write has entered the next aligned [`UNIT`] of their file. The job therefore never writes a page or zeros
+//! Appended bytes count once they complete an aligned [`UNIT`] of their file. The job therefore never writes a page or zeros
 //! that the next append changes again, and a thousand slow files do not turn into small writes. Closing a file leaves its partial unit to the kernel.
 //!
 //! overlayfs cannot write or wait for a range, so the job writes each file of a round whole and waits for it at once.
@@ -151,7 +151,7 @@ pub(crate) struct TrackedFile {
     writeback: Arc<Writeback>,
     /// The bytes written since the owner's last sync. Only a hint, so Relaxed.
     unsynced: AtomicU64,
-    /// The start of the unit with the last byte of the last write. Only a hint, so Relaxed.
+    /// The start of the unit in which the last write ended. Only a hint, so Relaxed.
     open_unit: AtomicU64,
     background: OnceLock<()>,
     /// The error that the job received. Linux reports a writeback error only once, so the owner's next sync would
@@ -306,6 +306,12 @@ impl State {
 }
 
 impl TrackedFile {
+    /// Works like [`wrote`](Self::wrote) for a write that may end with the zeros of a stream, which complete no unit.
+    pub(crate) fn wrote_padded(self: &Arc<Self>, range: Range<u64>, route: Route) {
+        let fills_unit = !range.is_empty() && range.end.is_multiple_of(UNIT);
+        self.wrote(range.start..range.end - u64::from(fills_unit), route);
+    }
+
     /// Counts a completed write. Blocks while the disk is over its limit.
     pub(crate) fn wrote(self: &Arc<Self>, range: Range<u64>, route: Route) {
         let bytes = range.end - range.start;
@@ -322,13 +328,13 @@ impl TrackedFile {
         }
     }
 
-    /// Returns the units that `write` leaves behind, or all of it if it does not continue the previous write.
+    /// Returns the units that `write` completes, or all of it if it does not continue the previous write.
     fn counted_range(&self, write: Range<u64>) -> Range<u64> {
         let unit_of = |position: u64| position - position % UNIT;
-        let last_unit = unit_of(write.end.saturating_sub(1).max(write.start));
+        let last_unit = unit_of(write.end);
 
         let open_unit = match self.open_unit.load(Ordering::Relaxed) {
-            NO_UNIT => unit_of(write.start.saturating_sub(1)),
+            NO_UNIT => unit_of(write.start),
             known => known,
         };
         // An append can start in the previous unit if zeros were written after it first.
@@ -548,7 +554,7 @@ mod tests {
     fn the_zeros_of_a_stream_do_not_count_until_they_are_overwritten() {
         let (writeback, files) = files(32 << 20, 1);
         let counted_after = |write: Range<u64>| {
-            files[0].wrote(write, Route::Cached);
+            files[0].wrote_padded(write, Route::Cached);
             writeback.state.lock().new_bytes
         };
 

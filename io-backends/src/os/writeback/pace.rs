@@ -385,7 +385,7 @@ mod tests {
         let writeback = with_writer();
         let file = file(&writeback);
 
-        as_background(|| file.wrote(0..8 * STEP + STEP / 2 + 1, Route::Cached));
+        as_background(|| file.wrote(0..8 * STEP + STEP / 2, Route::Cached));
 
         assert_eq!((file.new_bytes(), writeback.state.lock().written), (STEP / 2, 8 * STEP));
     }
@@ -438,7 +438,7 @@ mod tests {
         let _turn = as_background(|| writeback.take_turn());
         assert!(writeback.pace.turn.is_locked());
 
-        as_deferred(|| file.wrote(0..2 * STEP + 1, Route::Cached));
+        as_deferred(|| file.wrote(0..2 * STEP, Route::Cached));
 
         assert_eq!(file.new_bytes(), 0);
     }
@@ -450,7 +450,7 @@ mod tests {
         let [foreground, background] = [file(&writeback), file(&writeback)];
 
         foreground.wrote(0..8 * STEP, Route::Cached);
-        as_deferred(|| background.wrote(0..2 * STEP + 1, Route::Cached));
+        as_deferred(|| background.wrote(0..2 * STEP, Route::Cached));
 
         let state = writeback.state.lock();
         assert_eq!((state.new_bytes, state.written, state.running), (0, 2 * STEP, false));

@@ -67,9 +67,10 @@ impl Inner {
     /// Syncs the data directory, if it has left that to the first sync of this new folder.
     pub(super) fn sync_folder_name(&self) -> Result<()> {
         let is_first = self.dir_changes_synced.load(Ordering::Acquire) == 0;
-        let Some(shared) = self.shared.as_ref().filter(|_| is_first) else { return Ok(()) };
-
-        Ok(shared.folder_names.sync(self.backend.names(), parent_of(&self.dir))?)
+        if is_first && let Some(shared) = &self.shared {
+            shared.folder_names.sync(self.backend.names(), parent_of(&self.dir))?;
+        }
+        Ok(())
     }
 
     /// Runs `remove`, which removes the oldest segments. That needs no sync of its own: it counts as durable after the sync of
