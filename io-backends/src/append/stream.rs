@@ -40,7 +40,7 @@ const REAL: Sizes = Sizes { chunk_min: 16 << 10, chunk_max: CHUNK_MAX, run_chunk
 /// A simulation would rarely get that far.
 const SIMULATED: Sizes = Sizes { chunk_min: 128, chunk_max: 4096, run_chunks: 1 };
 
-/// The recent appends to one file, for [`AppendPlan::pads_streams`](crate::AppendPlan::pads_streams).
+/// The recent appends to one file, for [`AppendPlan::pads_streams`](crate::append_plan::AppendPlan::pads_streams).
 ///
 /// The bare loops of the benchmark use it too.
 #[derive(Debug, Default)]
