@@ -152,27 +152,27 @@ mod tests {
     }
 
     proptest! {
-           #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+        #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..Default::default() })]
 
-           #[test]
-           fn zeros_add_at_most_a_twentieth_to_the_device_s_bytes(
-               size in 1..200_000_u64,
-               bursts in prop::collection::vec((0..3_000_000_u64, any::<bool>()), 1..20),
-           ) {
-               let mut file = File::new();
-               for (bytes, is_synced) in bursts {
-                   for _ in 0..(bytes / size).min(5000) {
-    file.append(size);
+        #[test]
+        fn zeros_add_at_most_a_twentieth_to_the_device_s_bytes(
+            size in 1..200_000_u64,
+            bursts in prop::collection::vec((0..3_000_000_u64, any::<bool>()), 1..20),
+        ) {
+            let mut file = File::new();
+            for (bytes, is_synced) in bursts {
+                for _ in 0..(bytes / size).min(5000) {
+                    file.append(size);
+                }
+
+                file.write_back();
+                if is_synced {
+                    file.durable = file.len;
+                } else {
+                    file.now = file.now + Duration::from_secs(30);
+                }
+            }
+            prop_assert!(file.zeros_sent <= file.len / 20);
+        }
     }
-
-                   file.write_back();
-                   if is_synced {
-                       file.durable = file.len;
-                   } else {
-                       file.now = file.now + Duration::from_secs(30);
-                   }
-               }
-               prop_assert!(file.zeros_sent <= file.len / 20);
-           }
-       }
 }
