@@ -42,6 +42,9 @@ use crate::records::{V2Records, summarize};
 use error::Faults;
 use rules::check_batch;
 
+/// The most bytes of records that are copied before their whole batch is known to be valid and within the limits.
+const UNCHECKED_COPY_MAX: u64 = 256 << 10;
+
 /// Validates a leader append, assigns consecutive offsets starting at `first`, and sets the leader epoch and
 /// timestamp.
 ///
@@ -126,12 +129,18 @@ fn assign_decoded(
     if source_codec == Codec::None && target_codec == Codec::None {
         return convert(batches, &head, first, rules);
     }
-    let mut walk = RecordValidator { rules, count: 0, uncompressed: 0, largest: -1, consecutive: true };
-    walk.all(batches, &head)?;
-
     let same = source_codec == target_codec && head.magic() == Magic::V2;
     // Uncompressed control batches stay uncompressed.
     let in_place = same || (source_codec == Codec::None && head.is_control());
+    let start_copy = || {
+        let level = rules.target_codec.and_then(|codec| rules.levels.of(codec));
+        Rebuilt::new(&head, first, (target_codec, level), rules)
+    };
+
+    let copy = (!in_place && head.magic() == Magic::V2).then(|| Box::new(start_copy()));
+    let mut walk = RecordValidator { rules, count: 0, uncompressed: 0, largest: -1, consecutive: true, copy };
+    walk.all(batches, &head)?;
+
     if in_place && walk.consecutive {
         let assigned = stamp(batches, head, first, (walk.count, walk.largest), rules)?;
         return Ok(Assigned { temporary_bytes: walk.uncompressed, ..assigned });
@@ -139,14 +148,11 @@ fn assign_decoded(
     if same && source_codec != Codec::None {
         return Err(ValidationError::batch(BatchFault::OffsetDeltas));
     }
-    let level = rules.target_codec.and_then(|codec| rules.levels.of(codec));
-    let mut rebuilt = Rebuilt::new(&head, first, (target_codec, level), rules);
-    for batch in Batches::partial(batches) {
-        batch?
-            .skip_checksum()
-            .stream_records(rules.decompressed_limit)?
-            .try_for_each(|record| rebuilt.append(record))?;
-    }
+
+    let rebuilt = match walk.copy {
+        Some(copy) => *copy,
+        None => start_copy().with_records_of(batches, rules)?,
+    };
     let assigned = rebuilt.replace(batches, rules)?;
     Ok(Assigned { temporary_bytes: walk.uncompressed + assigned.temporary_bytes, ..assigned })
 }
@@ -263,7 +269,7 @@ fn after(first: Offset, count: u64) -> Offset {
     Offset::new(first.get().wrapping_add(count as i64))
 }
 
-/// The first pass of path C, which decodes and checks every record without storing it.
+/// The first pass of path C, which decodes and checks every record.
 struct RecordValidator<'r> {
     rules: &'r LeaderRules,
     count: u64,
@@ -272,6 +278,8 @@ struct RecordValidator<'r> {
     largest: i64,
     /// Whether the records have the offsets 0, 1, 2 and so on.
     consecutive: bool,
+    /// The rebuilt batch, which saves a second pass. It is dropped at an error, or at [`UNCHECKED_COPY_MAX`].
+    copy: Option<Box<Rebuilt>>,
 }
 
 impl RecordValidator<'_> {
@@ -306,9 +314,21 @@ impl RecordValidator<'_> {
                 }
                 self.count += 1;
                 index += 1;
+                if self.copy.is_some() {
+                    self.copy_record(record);
+                }
                 Ok(())
             },
         )
+    }
+
+    #[inline(never)]
+    fn copy_record(&mut self, record: &Record<'_>) {
+        let is_small = self.uncompressed <= UNCHECKED_COPY_MAX;
+        let is_copied = is_small && self.copy.as_mut().is_some_and(|copy| copy.append(record).is_ok());
+        if !is_copied {
+            self.copy = None;
+        }
     }
 
     /// Checks a wrapper's messages. Wrappers are always rebuilt, so offsets and timestamps need no tracking.
@@ -369,6 +389,15 @@ impl Rebuilt {
             ..BatchOptions::default()
         });
         Rebuilt { builder, first, count: 0, checked_size: 1 << 20 }
+    }
+
+    /// Copies all records of `batches`.
+    fn with_records_of(mut self, batches: &[u8], rules: &LeaderRules) -> Result<Rebuilt, ValidationError> {
+        for batch in Batches::partial(batches) {
+            let records = batch?.skip_checksum().stream_records(rules.decompressed_limit)?;
+            records.try_for_each(|record| self.append(record))?;
+        }
+        Ok(self)
     }
 
     /// Copies a record to the next offset.

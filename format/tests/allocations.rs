@@ -9,7 +9,7 @@ use allocation_counter::measure;
 use bytes::BytesMut;
 use kseg_format::framing::frame;
 use kseg_format::legacy::{LegacyOptions, LegacyRecord, encode};
-use kseg_format::validate::{LeaderRules, assign_offsets};
+use kseg_format::validate::{LeaderRules, ValidationError, assign_offsets};
 use kseg_format::{
     Batch, BatchOptions, Batches, Codec, Magic, Offset, OwnedRecord, RecordBatchBuilder, Timestamp,
 };
@@ -287,6 +287,26 @@ fn validating_a_compressed_batch_uses_bounded_memory() {
         });
         // Allows for a 64 KiB buffer and the codec's state, but not for the 8 MB of records.
         assert!(held.bytes_max < 512 * 1024, "{codec}: {} bytes", held.bytes_max);
+    }
+}
+
+#[test]
+fn a_batch_above_the_limit_is_refused_before_it_is_rebuilt() {
+    for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled() && *codec != Codec::None) {
+        let mut builder = RecordBatchBuilder::new(BatchOptions { codec, ..BatchOptions::default() });
+        for _ in 0..8_000 {
+            builder.append(None, None, Some(&[7; 1000]), &[]).unwrap();
+        }
+        let mut batch = BytesMut::new();
+        builder.finish(&mut batch).unwrap();
+        let target_codec = Some(Codec::None);
+        let rules = LeaderRules { target_codec, decompressed_limit: 7_000_000, ..LeaderRules::default() };
+
+        let held = measure(|| {
+            let error = assign_offsets(&mut batch, Offset::ZERO, codec, &rules).unwrap_err();
+            assert!(matches!(&error, ValidationError::Decode(source) if source.is_limit()), "{error}");
+        });
+        assert!(held.bytes_max < 1 << 20, "{codec}: {} bytes", held.bytes_max);
     }
 }
 

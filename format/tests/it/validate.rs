@@ -611,6 +611,23 @@ fn batches_are_stored_with_the_topic_codec() {
     }
 }
 
+/// A small batch is copied while it is checked, and a large one afterwards.
+#[test]
+fn a_batch_of_any_size_keeps_its_records_in_another_codec() {
+    let values = Vec::from_iter((0..300_u32).map(|n| n.to_be_bytes().repeat(250)));
+    let rows = Vec::from_iter(values.iter().map(|value| (NOW, Some(&value[..4]), Some(&value[..]))));
+
+    for count in [1, 258, 259, 260, 300] {
+        for (source, target) in codecs().into_iter().zip(codecs().into_iter().rev()) {
+            let (stored, assigned) = append(&build(of(source), &rows[..count]), source, &to(target)).unwrap();
+            let (expected, _) = append(&build(of(target), &rows[..count]), target, &rules()).unwrap();
+
+            assert_eq!(assigned.record_count, count as u64);
+            assert!(stored == expected, "{count} records from {source} to {target}");
+        }
+    }
+}
+
 #[test]
 #[cfg(feature = "gzip")]
 fn error_in_a_large_compressed_batch_has_its_position() {
