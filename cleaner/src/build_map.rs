@@ -10,13 +10,16 @@ use kseg_log::cleanup::SealedSegment;
 use crate::error::{Error, Result};
 use crate::later_markers;
 use crate::obsolete::{Mapped, MappedSegments};
-use crate::offset_map::OffsetMap;
+use crate::offset_map::{KeyHash, OffsetMap};
 use crate::options::CleanerOptions;
 use crate::reader::{ChunkStream, check_offsets};
 use crate::round::{RoundContext, range};
 use crate::stats::RoundStats;
 use crate::sync::scope;
 use crate::transactions::Transactions;
+
+/// The most keys that are put into the map together.
+const PENDING_MAX: usize = 128;
 
 /// The keys that a map takes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,8 +59,9 @@ pub(crate) fn build_map(
 
     let limit = options.decompressed_limit;
     let whole = MappedSegments::new();
+    let pending = Vec::with_capacity(PENDING_MAX);
     let mut builder =
-        MapBuilder { map, request, transactions, scratch, limit, stats, whole, is_whole: false };
+        MapBuilder { map, pending, request, transactions, scratch, limit, stats, whole, is_whole: false };
     scope(|threads| {
         let threads = options.parallel.then_some(threads);
         let mut source = ChunkStream::of(threads, segments, Some(first), options.io_buffer_bytes);
@@ -73,6 +77,8 @@ pub(crate) fn build_map(
 /// The state of the map-building pass.
 struct MapBuilder<'i> {
     map: &'i mut OffsetMap,
+    /// The keys of the current batch that the map still lacks. It has room for all of them.
+    pending: Vec<(KeyHash, Offset)>,
     request: &'i MapRequest,
     transactions: Transactions,
     scratch: &'i mut Vec<u8>,
@@ -155,16 +161,20 @@ impl MapBuilder<'_> {
                     && self.request.offsets.contains(&record.offset())
                     && (self.request.keys == Keys::All || record.value().is_none())
                 {
-                    if self.map.len() >= self.request.usable {
+                    let room = self.request.usable.saturating_sub(self.map.len());
+                    if room == 0 {
                         return Ok(false);
                     }
-                    // Cannot fail: `usable` is less than the number of slots.
-                    let _ = self.map.put(key, record.offset());
+                    self.pending.push((self.map.hash(key), record.offset()));
+                    if self.pending.len() == room.min(PENDING_MAX) {
+                        put_pending(self.map, &mut self.pending);
+                    }
                 } else {
                     self.is_whole = false;
                 }
                 self.stats.map_records_read += 1;
             }
+            put_pending(self.map, &mut self.pending);
         }
         if batch.last_offset() >= self.request.offsets.start {
             self.map.set_latest_offset(batch.last_offset());
@@ -172,4 +182,9 @@ impl MapBuilder<'_> {
         self.stats.map_bytes_read += batch.size() as u64;
         Ok(true)
     }
+}
+
+fn put_pending(map: &mut OffsetMap, pending: &mut Vec<(KeyHash, Offset)>) {
+    map.put_all(pending).expect("a map has at least as many slots as are usable");
+    pending.clear();
 }

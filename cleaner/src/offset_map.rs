@@ -199,6 +199,14 @@ impl OffsetMap {
         Ok(())
     }
 
+    /// Stores the offsets in order. This is faster than separate calls, because the CPU waits for all cache misses at once.
+    pub(crate) fn put_all(&mut self, entries: &[(KeyHash, Offset)]) -> Result<(), MapFull> {
+        let homes = entries.iter().filter_map(|(hash, _)| self.slots.get(self.home(*hash)));
+        std::hint::black_box(homes.fold(0, |all, slot| all ^ slot[0] ^ slot[2]));
+
+        entries.iter().try_for_each(|&(hash, offset)| self.put_hash(hash, offset))
+    }
+
     /// Returns the entry count that triggers growth: 75% of the table, or all of it at the maximum size.
     #[inline]
     fn grow_from(&self) -> usize {
