@@ -572,7 +572,7 @@ impl RawFile for StdFile {
             plan.space = Space::Queued(1 << 20);
         }
         plan.zeroed_auto = plan.zeroed_auto && self.file_system().overwrites_in_place();
-        plan.pads_streams = plan.pads_streams && self.file_system().has_large_folios();
+        plan.pads_streams = plan.pads_streams && self.file_system().benefits_from_padding();
         FileCaps {
             write_through: cfg!(not(portable)),
             descriptor: true,

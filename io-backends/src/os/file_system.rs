@@ -38,25 +38,25 @@ impl FileSystem {
         matches!(self, FileSystem::Ext4 | FileSystem::Xfs)
     }
 
-    /// Returns whether a large, aligned write gets one folio of the page cache, instead of single pages.
-    pub(crate) fn has_large_folios(self) -> bool {
+    /// Returns whether a stream gains from padding, because an aligned write gets one folio of the page cache instead of single pages.
+    pub(crate) fn benefits_from_padding(self) -> bool {
         static KERNEL: OnceLock<Option<(u32, u32)>> = OnceLock::new();
 
-        let Some(first) = self.first_linux_with_large_folios() else { return false };
+        let Some(first) = self.first_linux_for_padding() else { return false };
         KERNEL.get_or_init(platform::linux_with_huge_pages).is_some_and(|running| running >= first)
     }
 
-    /// Returns the first version of Linux whose buffered writes allocate large folios by default.
-    ///
-    /// tmpfs needs the mount option `huge`, and overlayfs hides the file system that decides.
-    fn first_linux_with_large_folios(self) -> Option<(u32, u32)> {
+    /// Returns the first version of Linux whose buffered writes allocate large folios by default, and whose writeback can skip the zeros.
+    fn first_linux_for_padding(self) -> Option<(u32, u32)> {
         match self {
             // Source: `iomap_get_folio`, which passes the length to `fgf_set_order`.
             FileSystem::Xfs => Some((6, 6)),
             // Source: `ext4_set_inode_mapping_order`. It excludes `data=journal`, and in some versions `encrypt` and `verity`.
             FileSystem::Ext4 => Some((6, 16)),
-            // Source: `btrfs_set_inode_mapping_order`, which needed `CONFIG_BTRFS_EXPERIMENTAL` before.
-            FileSystem::Btrfs => Some((7, 2)),
+            // It has large folios since 7.2, but the writeback of a range also writes the dirty pages that follow it. The zeros would add
+            // a tenth to the bytes that the device writes, and stay allocated.
+            FileSystem::Btrfs => None,
+            // tmpfs needs the mount option `huge`, and overlayfs hides the file system that decides.
             FileSystem::Tmpfs | FileSystem::Overlay | FileSystem::Other => None,
         }
     }

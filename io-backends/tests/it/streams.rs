@@ -12,6 +12,8 @@ use kseg_io_backends::{
     appender, open_appender,
 };
 
+use crate::fixtures;
+
 const PATH: &str = "/0.log";
 /// The largest chunk of a simulation.
 const CHUNK: u64 = 4096;
@@ -161,10 +163,9 @@ fn a_short_write_of_a_padded_append_is_continued() {
     });
 }
 
-#[test]
-fn a_real_file_is_padded_if_its_file_system_has_large_folios() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = kseg_io_backends::open("default").unwrap().open(&dir.path().join("0.log"), OpenHow::CreateNew);
+/// Streams to a real file in `dir`, and returns whether it was padded.
+fn is_padded_in(dir: &Path) -> bool {
+    let file = kseg_io_backends::open("default").unwrap().open(&dir.join("0.log"), OpenHow::CreateNew);
     let log = appender(file.unwrap(), 0).unwrap();
 
     let is_padded = (0..1000).any(|_| {
@@ -176,4 +177,16 @@ fn a_real_file_is_padded_if_its_file_system_has_large_folios() {
 
     log.seal().unwrap();
     assert_eq!(padding(&*log), 0);
+    is_padded
+}
+
+#[test]
+fn a_real_file_is_padded_if_its_plan_says_so() {
+    is_padded_in(tempfile::tempdir().unwrap().path());
+}
+
+#[test]
+fn btrfs_gets_no_zeros_because_it_would_write_them() {
+    let Some(btrfs) = fixtures::on_loop("btrfs", 512, 400 << 20) else { return };
+    assert!(!is_padded_in(btrfs.path()));
 }
