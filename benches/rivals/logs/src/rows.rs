@@ -18,7 +18,7 @@ pub(crate) enum Workload {
     Replay,
     /// Opening and verifying a cached log that was not closed.
     Recover,
-    /// Opening a cached log after a kill, with the default options. kseg has synced all but its last MiB, and checks only that.
+    /// Opening a cached log after a kill, with the default options. kseg has synced all but its last MiB, and compares only that with the device.
     Reopen,
     /// One thread appends single records without syncing.
     Buffered { batch_bytes: usize },

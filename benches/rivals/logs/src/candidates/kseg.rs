@@ -36,7 +36,7 @@ pub(super) fn entries(workload: Workload) -> Vec<Entry> {
         }
         Workload::Replay => vec![store("`Reader::next_ref`")],
         Workload::Recover => vec![log("`Log::open_replica`, which also rebuilds the indexes")],
-        Workload::Reopen => vec![log("`Log::open`")],
+        Workload::Reopen => vec![log("`Log::open_unreplicated`, which `Log::open` calls")],
         _ => Vec::new(),
     }
 }
@@ -144,7 +144,7 @@ impl Adapter for BareLog {
         let dir = dir.join(store::PARTITION);
         let options = OpenOptions::new(backend);
         let log = Arc::new(match job.workload {
-            Workload::Reopen => Log::open(&dir, options)?,
+            Workload::Reopen => Log::open_unreplicated(&dir, options)?,
             _ => Log::open_replica(&dir, options)?,
         });
         Ok(BareLog {
