@@ -618,7 +618,7 @@ fn a_batch_of_any_size_keeps_its_records_in_another_codec() {
     let rows = Vec::from_iter(values.iter().map(|value| (NOW, Some(&value[..4]), Some(&value[..]))));
 
     for count in [1, 258, 259, 260, 300] {
-        for (source, target) in codecs().into_iter().zip(codecs().into_iter().rev()) {
+        for (source, target) in codecs().zip(codecs().skip(1).chain(codecs())) {
             let (stored, assigned) = append(&build(of(source), &rows[..count]), source, &to(target)).unwrap();
             let (expected, _) = append(&build(of(target), &rows[..count]), target, &rules()).unwrap();
 
