@@ -22,6 +22,8 @@ use crate::reference::{BareFile, Store, crc, crc_is_right, wrong_crc};
 const CHUNK_BYTES: usize = 256 << 10;
 /// The cleaner's queue depth, for both reads and writes.
 const BUFFERS: usize = 4;
+/// The number of keys that the cleaner puts into its map together.
+const GROUP: usize = 128;
 
 /// A compaction loop that knows the position of every record in advance.
 #[derive(Debug)]
@@ -126,7 +128,16 @@ impl CompactionLoop {
     /// Writes each key and its latest value to a new file, and syncs the file and its directory.
     fn compact(&self) -> Result<BareFile, BenchError> {
         let mut table = KeyTable::new(self.dirty.keys as usize);
-        self.scan(|number, key, _| *table.latest(key) = number)?;
+        let mut group = Vec::with_capacity(GROUP);
+        self.scan(|number, key, _| {
+            group.push((hash_of(key), number));
+            if group.len() == GROUP {
+                table.put_all(&group);
+                group.clear();
+            }
+        })?;
+        table.put_all(&group);
+
         thread::scope(|scope| {
             let (send, retained) = mpsc::sync_channel::<Vec<u8>>(BUFFERS);
             let (recycle, recycled) = mpsc::channel();
@@ -148,7 +159,7 @@ impl CompactionLoop {
             let mut pending = buffer();
             // A send fails only if the writer has failed. Joining it returns that error.
             self.scan(|number, key, value| {
-                if *table.latest(key) == number {
+                if *table.latest(hash_of(key)) == number {
                     if pending.len() + key.len() + value.len() > CHUNK_BYTES {
                         drop(send.send(mem::replace(&mut pending, buffer())));
                     }
@@ -187,6 +198,13 @@ impl Work for CompactionLoop {
     }
 }
 
+type KeyHash = [u64; 2];
+
+fn hash_of(key: &[u8]) -> KeyHash {
+    let hash = XxHash3_128::oneshot(key);
+    [(hash >> 64) as u64, hash as u64]
+}
+
 /// A linear-probing table that is at most half full. A slot holds a 128-bit key hash and a record number, or 0 if empty.
 struct KeyTable(Vec<[u64; 3]>);
 
@@ -195,12 +213,24 @@ impl KeyTable {
         KeyTable(vec![[0; 3]; 2 * keys])
     }
 
-    /// Returns the number of the latest record with `key`, claiming a slot if the key is new.
-    fn latest(&mut self, key: &[u8]) -> &mut u64 {
+    fn home(&self, hash: KeyHash) -> usize {
+        ((u128::from(hash[0]) * self.0.len() as u128) >> 64) as usize
+    }
+
+    /// Stores the record numbers. As in the cleaner, all slots are loaded first, so that the cache misses overlap.
+    fn put_all(&mut self, entries: &[(KeyHash, u64)]) {
+        let homes = entries.iter().map(|&(hash, _)| &self.0[self.home(hash)]);
+        black_box(homes.fold(0, |all, slot| all ^ slot[0] ^ slot[2]));
+
+        for &(hash, number) in entries {
+            *self.latest(hash) = number;
+        }
+    }
+
+    /// Returns the number of the latest record with the key of `hash`, claiming a slot if the key is new.
+    fn latest(&mut self, hash: KeyHash) -> &mut u64 {
+        let mut at = self.home(hash);
         let slots = &mut self.0;
-        let hash = XxHash3_128::oneshot(key);
-        let hash = [(hash >> 64) as u64, hash as u64];
-        let mut at = ((u128::from(hash[0]) * slots.len() as u128) >> 64) as usize;
         while slots[at][..2] != hash {
             if slots[at][2] == 0 {
                 slots[at][..2].copy_from_slice(&hash);
