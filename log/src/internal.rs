@@ -82,7 +82,7 @@ pub mod files {
     pub use crate::files::offset_checkpoint::{CHECKPOINTS, OffsetCheckpoint};
     pub use crate::files::partition_metadata::read_topic_id;
     pub use crate::files::start_file::StartFile;
-    pub use crate::files::state::Checkpoint;
+    pub use crate::files::state::LogState;
     pub use crate::files::unsynced_roll::UnsyncedRoll;
     pub use crate::kafka::config::has_broker_files;
     pub use crate::kafka::leader_epoch::EPOCH_JUMP_MAX;

@@ -7,9 +7,9 @@
 //! | A claim | An entry of the manifest about data that must exist | Withdraw it before removing data, and renew it afterwards |
 //! | A resume point | A position in a segment at which recovery can start | Remove it when a truncation passes it |
 //!
-//! A broker's directory has none of these, so a reader of Kafka's log can skip the hooks. The exceptions are [`open_log`] and
-//! [`around_truncation`], which wrap a step of the log. `kafka` owns a [`PartitionStore`], a [`DirStore`] and a
-//! [`SharedStore`], but never accesses their fields.
+//! A broker's directory has none of these, so a reader of Kafka's log can skip the hooks. The exception is [`open_log`], which
+//! wraps a step of the log. `kafka` owns a [`PartitionStore`], a [`Claim`], a [`DirStore`] and a [`SharedStore`], but never
+//! accesses their fields.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
-use kseg_segment::{Finished, Segment};
+use kseg_segment::Segment;
 
 pub(crate) use super::dir::takeover::Takeover;
 use super::dir_shared::resume::Key;
@@ -32,7 +32,6 @@ use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::partition::background::Deferred;
-use crate::kafka::partition::marks::Marks;
 use crate::kafka::partition::open::{LoadReport, OpenOptions};
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::own_files::MANIFEST;
@@ -46,6 +45,7 @@ pub(crate) use super::dir::replay::ReplayRepair;
 pub(crate) use super::dir_shared::SharedStore;
 pub(crate) use super::dir_shared::resume::Point;
 pub(crate) use super::partition::PartitionStore;
+pub(crate) use super::partition::claims::Claim;
 pub(crate) use super::partition::tail::Tail;
 pub(crate) use crate::files::manifest::{SegmentClaim, check_version};
 
@@ -77,12 +77,6 @@ pub(crate) fn after_append(log: &Inner, bytes: u64, deferred: &mut Deferred) {
     log.note_backlog(bytes, deferred);
 }
 
-/// Claims the records below `end`. `begun` holds the marks from before the sync.
-#[inline]
-pub(crate) fn after_flush(log: &Inner, end: Offset, begun: &Marks) {
-    log.claim_flushed(end, begun);
-}
-
 // Retention, compaction and truncation
 
 /// Flushes the records that are durable only in the journal.
@@ -90,43 +84,14 @@ pub(crate) fn before_raising_start(log: &Inner, writer: &mut Writer) -> Result<(
     log.flush_journalled(Some(writer))
 }
 
-/// Records the new log start offset in the claim.
-pub(crate) fn after_deleting_records(log: &Inner) {
-    log.claim_current();
-}
-
-/// Withdraws the claim to the segments below the log start offset.
-pub(crate) fn before_deleting_segments(log: &Inner) -> Result<()> {
-    log.withdraw_deleted()
-}
-
 /// Removes the log's records from the journal. Call it before locking the sealed segments.
 pub(crate) fn leave_journal(log: &Inner) -> Result<()> {
     log.leave_journal().map(drop)
 }
 
-/// Reduces the claim to the segments with these `bases` to the offsets that the `new` ones reach.
-pub(crate) fn before_swap(log: &Inner, bases: Range<Offset>, new: &[Finished]) -> Result<()> {
-    log.withdraw_segments(bases, new)
-}
-
-/// Claims the segments that a swap has left.
-pub(crate) fn after_swap(log: &Inner) {
-    log.renew_claim();
-}
-
 /// Voids the log's records in the journal. Commits wait while the result is held.
 pub(crate) fn before_truncation(log: &Inner) -> Result<MutexGuard<'_, Gate>> {
     log.void_chunks()
-}
-
-/// Runs `truncate` without a claim to the records from `offset` on.
-pub(crate) fn around_truncation<T>(
-    log: &Inner,
-    offset: Offset,
-    truncate: impl FnOnce() -> Result<T>,
-) -> Result<T> {
-    log.truncate_unclaimed(offset, truncate)
 }
 
 /// Notes the log end if a truncation has left a gap before it.
@@ -199,16 +164,6 @@ pub(crate) fn open_log(
     dir.open_claimed(partition, claim, options, mode)
 }
 
-/// Returns whether the manifest has a claim about the log.
-pub(crate) fn has_claims(log: &Inner) -> bool {
-    log.shared.as_deref().is_some_and(has_manifest)
-}
-
-/// Returns whether a directory's manifest has claims about its logs.
-fn has_manifest(dir: &DirShared) -> bool {
-    dir.store.manifest.is_store()
-}
-
 /// Returns whether a directory's manifest lists the segments of `partition`.
 pub(crate) fn claims_segments(dir: &DirShared, partition: &TopicPartition) -> bool {
     let is_listed = |claim: &PartitionClaim| claim.segments.is_some();
@@ -233,11 +188,6 @@ pub(crate) fn claimed_segments(log: &Inner) -> Option<Vec<SegmentClaim>> {
 /// Returns the point in `segment` at which recovery can start. It is not above `durable`.
 pub(crate) fn resume_point(log: &Inner, segment: &Segment, durable: Offset) -> Result<Option<Point>> {
     log.resume_in(segment, durable)
-}
-
-/// Keeps the evidence of a loss if recovery truncates claimed records at `end`.
-pub(crate) fn before_cutting_damage(log: &Inner, end: Offset) -> Result<()> {
-    log.keep_claim_beyond(end)
 }
 
 /// Appends the batches of the log's pending file, if it has one.
@@ -338,7 +288,9 @@ pub(crate) fn before_removing_partition(
 ) -> Result<()> {
     if let Some(log) = open {
         dir.store.journal.expel(&log.inner)?;
-        log.inner.stop_claims();
+        if let Some(claim) = log.inner.recorder.claim() {
+            claim.stop();
+        }
     }
     dir.track_health(dir.shared.store.manifest.withdraw(Change::DeletePartition(partition.clone())))
 }

@@ -30,7 +30,7 @@ use crate::own_files;
 
 /// The contents of the checkpoint file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Checkpoint {
+pub struct LogState {
     pub(crate) log_start: Offset,
     /// The durable end. It may lag, but never passes a record that is not durable.
     pub(crate) recovery_point: Offset,
@@ -64,8 +64,8 @@ pub(crate) fn files_among(
     Ok(files)
 }
 
-impl Checkpoint {
-    pub(crate) const EMPTY: Checkpoint = Checkpoint {
+impl LogState {
+    pub(crate) const EMPTY: LogState = LogState {
         log_start: Offset::ZERO,
         recovery_point: Offset::ZERO,
         high_watermark: Offset::ZERO,
@@ -91,11 +91,11 @@ impl Checkpoint {
     pub fn changed_to(&self, end: Offset) -> Vec<u8> {
         let [log_start, recovery_point, high_watermark] =
             [self.log_start, self.recovery_point, self.high_watermark].map(|offset| offset.min(end));
-        let changed = Checkpoint { log_start, recovery_point, high_watermark, ..Checkpoint::EMPTY };
+        let changed = LogState { log_start, recovery_point, high_watermark, ..LogState::EMPTY };
         SlotFile::encode(changed.print().as_bytes())
     }
 
-    pub fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<Checkpoint>> {
+    pub fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<LogState>> {
         let path = dir.join(own_files::STATE);
         let text = match SlotFile::read(backend.names(), &path)? {
             Slots::Missing => return Ok(None),
@@ -105,12 +105,12 @@ impl Checkpoint {
         };
 
         let cause = "the file is damaged or from a newer version; run `kseg repair` on its folder";
-        Checkpoint::parse(&text).map(Some).ok_or_else(|| Error::Metadata { path, cause: cause.to_owned() })
+        LogState::parse(&text).map(Some).ok_or_else(|| Error::Metadata { path, cause: cause.to_owned() })
     }
 
     /// Works like [`read`](Self::read), but drops the claim about the segments if Kafka may have changed them.
-    pub fn read_current(backend: &dyn Backend, dir: &Path) -> Result<Option<Checkpoint>> {
-        let Some(mut stored) = Checkpoint::read(backend, dir)? else { return Ok(None) };
+    pub fn read_current(backend: &dyn Backend, dir: &Path) -> Result<Option<LogState>> {
+        let Some(mut stored) = LogState::read(backend, dir)? else { return Ok(None) };
         if stored.complete_from.is_some() {
             let last_segment = files_of(backend, dir, FileKind::Log)?.pop();
             stored.drop_outdated_claim(backend, dir, last_segment)?;
@@ -160,11 +160,11 @@ impl Checkpoint {
         Ok(true)
     }
 
-    fn parse(bytes: &[u8]) -> Option<Checkpoint> {
+    fn parse(bytes: &[u8]) -> Option<LogState> {
         let text = str::from_utf8(bytes).ok()?;
         let number = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)?.parse::<u64>().ok());
         let offset = |key| i64::try_from(number(key)?).ok().map(Offset::new);
-        let checkpoint = Checkpoint {
+        let checkpoint = LogState {
             log_start: offset("log-start ")?,
             recovery_point: offset("recovery-point ")?,
             high_watermark: offset("high-watermark ")?,
@@ -176,7 +176,7 @@ impl Checkpoint {
     }
 
     pub(crate) fn print(&self) -> String {
-        let Checkpoint { log_start, recovery_point, high_watermark, complete_from, closed_at } = self;
+        let LogState { log_start, recovery_point, high_watermark, complete_from, closed_at } = self;
         let complete = complete_from.map(|offset| format!("complete-from {offset}\n"));
         let closed = closed_at.map(|(base, size)| format!("closed-segment {base}\nclosed-size {size}\n"));
         let text = format!(
@@ -219,18 +219,18 @@ mod tests {
 
     #[test]
     fn every_damaged_byte_is_detected() {
-        let checkpoint = Checkpoint {
+        let checkpoint = LogState {
             log_start: Offset::new(5),
             complete_from: Some(Offset::new(2)),
             closed_at: Some((Offset::new(3), 70)),
-            ..Checkpoint::EMPTY
+            ..LogState::EMPTY
         };
         let bytes = checkpoint.print().into_bytes();
-        assert_eq!(Checkpoint::parse(&bytes), Some(checkpoint));
+        assert_eq!(LogState::parse(&bytes), Some(checkpoint));
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1;
-            assert_eq!((Checkpoint::parse(&damaged), Checkpoint::parse(&bytes[..at])), (None, None), "{at}");
+            assert_eq!((LogState::parse(&damaged), LogState::parse(&bytes[..at])), (None, None), "{at}");
         }
     }
 }

@@ -46,11 +46,11 @@ pub(crate) mod needs;
 pub(crate) mod new_record;
 mod no_space;
 pub(crate) mod observer;
-mod own_state;
 mod planned_append;
 mod pressure;
 pub(crate) mod producer_replay;
 pub(crate) mod producer_tracking;
+mod recorder;
 pub(crate) mod replay_warnings;
 pub(crate) mod rewrite;
 mod segment_list;
@@ -58,7 +58,6 @@ pub(crate) mod segment_swap;
 mod single_record;
 pub(crate) mod snapshot_files;
 mod snapshot_syncs;
-pub(crate) mod start_file;
 pub(crate) mod state;
 pub(crate) mod truncations;
 mod unreplicated;
@@ -78,7 +77,6 @@ use kseg_segment::{Segment, SegmentConfig};
 use crate::embedded::hooks;
 use crate::error::{Error, Result, is_lease_ended};
 use crate::files::config::folder_settings::FolderSettings;
-use crate::files::start_file::StartFile;
 use crate::kafka::config::LogConfig;
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
@@ -93,7 +91,7 @@ use crate::kafka::partition::lease::Lease;
 use crate::kafka::partition::marks::Marks;
 use crate::kafka::partition::observer::Observer;
 use crate::kafka::partition::open::LoadReport;
-use crate::kafka::partition::own_state::OpenCheckpoint;
+use crate::kafka::partition::recorder::Recorder;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::truncations::Truncations;
 use crate::kafka::partition::versioned::Versioned;
@@ -209,7 +207,7 @@ pub(crate) struct Inner {
     pub(crate) group_commit: GroupCommit,
     /// The store's state of this log. Only [`hooks`] may look inside.
     pub(crate) store: hooks::PartitionStore,
-    pub(crate) start_file: StartFile,
+    pub(crate) recorder: Recorder,
     pub(crate) deleted: deletion::Deleted,
     /// The readers waiting for records.
     pub(crate) waiters: Arc<Waiters>,
@@ -252,12 +250,6 @@ pub(crate) struct Inner {
     pub(crate) mode: Mode,
     /// The largest decompressed size of a batch in a leader's append.
     decompressed_limit: usize,
-    /// Whether it is a store's log, whose backend has a reserve for a full disk.
-    has_reserve: bool,
-    /// Present if the log has its own checkpoint file. It is locked before `marks`.
-    pub(crate) checkpoint: Option<Mutex<OpenCheckpoint>>,
-    /// Whether that file is the evidence of what the log holds. A data directory has its manifest instead.
-    keeps_evidence: bool,
     /// The contents of `kseg-needs`. Held during a write, after `writer`.
     needs: Mutex<needs::Needs>,
     /// Excludes other writers until the log is closed or abandoned. Declared last so that it is dropped last.
@@ -350,11 +342,6 @@ impl Inner {
 
     fn syncs_before_roll(&self) -> bool {
         self.mode.is_only_copy() || self.shared.as_ref().is_some_and(|dir| dir.settings.syncs_before_roll())
-    }
-
-    /// Returns whether a checkpoint or a manifest records the segments that must exist.
-    fn knows_contents(&self) -> bool {
-        self.keeps_evidence || hooks::has_claims(self)
     }
 
     /// Reports an error in `result` to the data directory, which may go offline.

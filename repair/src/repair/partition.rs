@@ -15,7 +15,7 @@ use kseg_format::checkpoint::{EpochEntry, print_epochs};
 use kseg_format::transaction_index::AbortedTransaction;
 use kseg_format::{LeaderEpoch, Offset};
 use kseg_io_backends::internal::SlotFile;
-use kseg_log::internal::files::{Checkpoint, Needs, UnsyncedRoll};
+use kseg_log::internal::files::{LogState, Needs, UnsyncedRoll};
 use kseg_log::internal::inspect::journal::PendingFile;
 use kseg_log::internal::own_files::{NEEDS, REPAIR_UNFINISHED, ROLLING_CHECKPOINT, STATE};
 use kseg_log::{Error, Result};
@@ -99,7 +99,7 @@ impl Partition<'_> {
         }
         let mut stored_epochs = leader_epochs(files.backend, dir);
         let indexed = self.transaction_indexes()?;
-        let state = match Checkpoint::read(files.backend, dir) {
+        let state = match LogState::read(files.backend, dir) {
             Err(Error::Metadata { .. }) => None,
             state => Some(state?),
         };
@@ -465,7 +465,7 @@ impl Partition<'_> {
         &self,
         epochs: &[EpochEntry],
         indexed: &BTreeMap<Offset, Vec<AbortedTransaction>>,
-        state: Option<Checkpoint>,
+        state: Option<LogState>,
     ) -> Result<Survey> {
         let files = &self.files;
         let mut reached = self.reached.clone();

@@ -13,7 +13,7 @@ use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Backend, Kind};
 use kseg_log::Error;
 use kseg_log::directory::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
-use kseg_log::internal::files::{CHECKPOINTS, Checkpoint, Needs, dir_lock, has_broker_files};
+use kseg_log::internal::files::{CHECKPOINTS, LogState, Needs, dir_lock, has_broker_files};
 use kseg_log::internal::inspect::gap::{Gap, GapStatus, Marks};
 use kseg_log::internal::inspect::{
     FolderStamps, LEFT_OVER, Offloaded, Result, evidence, gap, is_rolling_log, own_cleaned_end,
@@ -200,7 +200,7 @@ impl<'a> Partition<'a> {
     /// Returns the offset at which the first leader epoch, or the checkpoint of a standalone log, expects the first segment.
     fn known_start(&self) -> Option<Offset> {
         let first_epoch = self.epochs.iter().flatten().next();
-        let stored = Checkpoint::read_current(self.backend, self.dir).ok().flatten();
+        let stored = LogState::read_current(self.backend, self.dir).ok().flatten();
         first_epoch.map(|epoch| epoch.start_offset).max(stored.and_then(|stored| stored.claimed_start()))
     }
 
@@ -603,7 +603,7 @@ impl<'a> Partition<'a> {
     /// Reads the synced end of a log without a data directory.
     fn read_own_end(&self) -> Option<Offset> {
         // A broker ignores these files, so they can be outdated.
-        let stored = Checkpoint::read_current(self.backend, self.dir).ok()?;
+        let stored = LogState::read_current(self.backend, self.dir).ok()?;
         if self.checkpoint(RECOVERY_POINTS).is_some()
             && stored.is_none_or(|stored| stored.complete_from.is_none())
         {

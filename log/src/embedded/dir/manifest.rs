@@ -311,7 +311,9 @@ impl DirInner {
             return Err(Error::Lost { path: log.dir().to_owned(), cause });
         }
 
-        log.inner.start_claims(self.shared.store.manifest.clone());
+        if let Some(claim) = log.inner.recorder.claim() {
+            claim.start(&log.inner);
+        }
         Ok(())
     }
 
@@ -322,7 +324,7 @@ impl DirInner {
         }
 
         for (_, log) in self.open_logs() {
-            log.inner.claim_current();
+            log.inner.recorder.catch_up(&log.inner);
         }
         self.store.journal.claim_progress(After::Checkpoint);
         self.track_health(self.shared.store.manifest.move_losses_to_front())?;

@@ -1,6 +1,6 @@
 //! Keeps the claim about a store's log in the [manifest](crate::files::manifest) up to date.
 //!
-//! Lock order: the writer lock, the log's [`Claims`], the manifest.
+//! Lock order: the writer lock, the log's [`Claim`], the manifest.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,16 +10,19 @@ use kseg_segment::Finished;
 
 use crate::error::Result;
 use crate::files::manifest::{ALL_SEGMENTS, Change, ManifestWriter, PartitionClaim, SegmentClaim};
+use crate::kafka::dir_shared::DirShared;
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::marks::Marks;
 use crate::sync::Mutex;
 
-/// The state of a log's claim. It is `None` while the log is being opened, and once its deletion has begun.
-pub(crate) type Claims = Mutex<Option<Claimed>>;
-
-#[derive(Debug)]
-pub(crate) struct Claimed {
+/// The part of a log's recorder that updates the manifest.
+pub(crate) struct Claim {
     manifest: Arc<ManifestWriter>,
+    /// `None` while the log is being opened, and once its deletion has begun.
+    claimed: Mutex<Option<Claimed>>,
+}
+
+struct Claimed {
     /// The end of the claimed records.
     end: Offset,
     /// The base offsets of the segments that are being replaced.
@@ -42,183 +45,175 @@ impl Claimed {
         let replacement = self.replacements.iter().find(|new| new.contains(&offsets.start))?;
         Some(offsets.start..offsets.end.min(replacement.end))
     }
+
+    /// Returns the claim, with only the segments whose base offsets are in `bases`.
+    fn describe(&self, log: &Inner, bases: &Range<Offset>) -> PartitionClaim {
+        let start = log.marks().log_start.min(self.truncating.unwrap_or(ALL_SEGMENTS.end));
+        let segments = log.segments();
+        let list = segments.as_slice();
+
+        let mut claims = Vec::new();
+        for (index, segment) in list.iter().enumerate().skip(segments.floor_index(bases.start).unwrap_or(0)) {
+            let base = segment.base_offset();
+            if base >= bases.end.min(self.end) {
+                break;
+            }
+            let end = list.get(index + 1).map_or(self.end, |next| next.base_offset().min(self.end));
+            if base >= bases.start
+                && let Some(offsets) = self.lasting_part(base..end)
+                && offsets.end > start
+            {
+                claims.push(SegmentClaim { offsets, size: segment.size() });
+            }
+        }
+        PartitionClaim { offsets: start..self.end, segments: Some(claims) }
+    }
 }
 
-impl Inner {
-    /// Claims the durable records of a log that has just been opened.
-    pub(crate) fn start_claims(&self, manifest: Arc<ManifestWriter>) {
-        let Some(claims) = &self.store.claims else { return };
-        let mut claims = claims.lock();
+impl Claim {
+    /// Returns the claim of a log in `dir`, if its manifest has claims.
+    pub(crate) fn new(dir: &DirShared) -> Option<Claim> {
+        let manifest = &dir.store.manifest;
+        manifest.is_store().then(|| Claim { manifest: manifest.clone(), claimed: Mutex::new(None) })
+    }
 
+    /// Claims the durable records of a log that has just been opened.
+    pub(crate) fn start(&self, log: &Inner) {
+        let mut state = self.claimed.lock();
         let claimed = Claimed {
-            manifest,
-            end: self.marks().durable,
+            end: log.marks().durable,
             replacing: Range::default(),
             replacements: Vec::new(),
             truncating: None,
         };
-        self.replace_claim(&claimed);
-        *claims = Some(claimed);
+        self.replace(log, &claimed);
+        *state = Some(claimed);
     }
 
     /// Stops updating the manifest, because another log may take the partition's name.
-    pub(crate) fn stop_claims(&self) {
-        if let Some(claims) = &self.store.claims {
-            *claims.lock() = None;
-        }
+    pub(crate) fn stop(&self) {
+        *self.claimed.lock() = None;
     }
 
-    /// Durably marks a store's partition as unresolved if a truncation at `end` removes claimed records.
+    /// Durably marks the partition as unresolved if recovery truncates claimed records at `end`.
     ///
     /// The claim is then the only evidence of the loss, and a full disk can otherwise void it.
-    pub(crate) fn keep_claim_beyond(&self, end: Offset) -> Result<()> {
-        let Some(dir) = &self.shared else { return Ok(()) };
-        let partition = &self.partition;
+    pub(crate) fn keep_beyond(&self, log: &Inner, end: Offset) -> Result<()> {
         let claimed =
-            dir.store.manifest.read(|manifest| Some(manifest.partitions.get(partition)?.offsets.end));
+            self.manifest.read(|manifest| Some(manifest.partitions.get(&log.partition)?.offsets.end));
         if claimed <= Some(end) {
             return Ok(());
         }
 
-        dir.store.manifest.record([Change::Unresolved(partition.clone(), Offset::ZERO)]);
-        dir.store.manifest.sync()
+        self.manifest.record([Change::Unresolved(log.partition.clone(), Offset::ZERO)]);
+        self.manifest.sync()
     }
 
-    /// Records `change`, unless the deletion of the log has begun.
-    pub(crate) fn record_while_claimed(&self, change: Change) {
-        let Some(claims) = &self.store.claims else { return };
-        if let Some(claimed) = &*claims.lock() {
-            claimed.manifest.record([change]);
+    /// Records the loss of `offsets`, unless the deletion of the log has begun.
+    pub(crate) fn accept_loss(&self, log: &Inner, offsets: Range<Offset>) {
+        let claimed = self.claimed.lock();
+        if claimed.is_some() {
+            self.manifest.record([Change::Accept(log.partition.clone(), offsets)]);
         }
     }
 
     /// Claims the records below `end` after a sync. `begun` holds the marks from before that sync.
-    pub(crate) fn claim_flushed(&self, end: Offset, begun: &Marks) {
+    pub(crate) fn flushed(&self, log: &Inner, end: Offset, begun: &Marks) {
         let mut has_grown = false;
-        let manifest = self.update_claim(|claimed| {
-            let from = self.base_before(claimed.end);
-            if claimed.truncating.is_none() && self.marks().truncations == begun.truncations {
+        self.update(log, |claimed| {
+            let from = base_before(log, claimed.end);
+            if claimed.truncating.is_none() && log.marks().truncations == begun.truncations {
                 has_grown = end > claimed.end;
                 claimed.end = claimed.end.max(end);
             }
             from..ALL_SEGMENTS.end
         });
 
-        if let Some(manifest) = manifest.filter(|_| has_grown) {
-            manifest.catch_up();
+        if has_grown {
+            self.manifest.catch_up();
         }
     }
 
-    /// Records the current log start offset and durable end.
-    pub(crate) fn claim_current(&self) {
-        if self.store.claims.is_some() {
-            let marks = self.marks();
-            self.claim_flushed(marks.durable, &marks);
-        }
-    }
-
-    /// Durably withdraws the claim to the segments below the log start offset.
-    pub(crate) fn withdraw_deleted(&self) -> Result<()> {
-        let Some(manifest) = self.update_claim(|_| Range::default()) else { return Ok(()) };
-        // The start file is evidence too, so a queue needs no further sync.
-        if self.start_file.offset() >= Some(self.marks().log_start) {
-            return Ok(());
-        }
-        manifest.sync_before_removal()
+    /// Withdraws the claim to the segments below the log start offset.
+    pub(crate) fn withdraw_deleted(&self, log: &Inner, needs_sync: bool) -> Result<()> {
+        let is_claimed = self.update(log, |_| Range::default());
+        if is_claimed && needs_sync { self.manifest.sync_before_removal() } else { Ok(()) }
     }
 
     /// Durably reduces the claim to the segments with these `bases` to the offsets that the `new` ones reach, until
-    /// [`renew_claim`](Self::renew_claim).
-    pub(crate) fn withdraw_segments(&self, bases: Range<Offset>, new: &[Finished]) -> Result<()> {
-        let manifest = self.update_claim(|claimed| {
+    /// [`renew`](Self::renew).
+    pub(crate) fn withdraw_segments(
+        &self,
+        log: &Inner,
+        bases: Range<Offset>,
+        new: &[Finished],
+    ) -> Result<()> {
+        let is_claimed = self.update(log, |claimed| {
             claimed.replacing = bases.clone();
             claimed.replacements = new.iter().map(|segment| segment.base..segment.next_offset).collect();
             bases
         });
-        manifest.map_or(Ok(()), |manifest| manifest.sync_before_removal())
+        if is_claimed { self.manifest.sync_before_removal() } else { Ok(()) }
     }
 
     /// Claims the segments that have taken the place of the withdrawn ones.
-    pub(crate) fn renew_claim(&self) {
-        self.update_claim(|claimed| std::mem::take(&mut claimed.replacing));
+    pub(crate) fn renew(&self, log: &Inner) {
+        self.update(log, |claimed| std::mem::take(&mut claimed.replacing));
     }
 
     /// Runs `truncate`, which removes the records from `offset` on, without a claim to the segments that it changes.
-    pub(crate) fn truncate_unclaimed<T>(
+    pub(crate) fn around_truncation<T>(
         &self,
+        log: &Inner,
         offset: Offset,
         truncate: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
-        let Some(claims) = &self.store.claims else { return truncate() };
-        let kept_end = self.end_kept_below(offset);
-        let manifest = claims.lock().as_mut().map(|claimed| {
+        let kept_end = log.end_kept_below(offset);
+        let mut state = self.claimed.lock();
+        if let Some(claimed) = &mut *state {
             claimed.truncating = Some(offset);
             claimed.end = claimed.end.min(kept_end);
-            self.replace_claim(claimed);
-            claimed.manifest.clone()
-        });
-        manifest.map_or(Ok(()), |manifest| manifest.sync_before_removal())?;
+            self.replace(log, claimed);
+        }
+        let is_claimed = state.is_some();
+        drop(state);
+        if is_claimed {
+            self.manifest.sync_before_removal()?;
+        }
 
         let value = truncate()?;
 
-        if let Some(claimed) = &mut *claims.lock() {
+        if let Some(claimed) = &mut *self.claimed.lock() {
             claimed.truncating = None;
-            self.replace_claim(claimed);
+            self.replace(log, claimed);
         }
         Ok(value)
     }
 
     /// Records the whole claim.
-    fn replace_claim(&self, claimed: &Claimed) {
-        let mut claim = self.describe(claimed, &ALL_SEGMENTS);
+    fn replace(&self, log: &Inner, claimed: &Claimed) {
+        let mut claim = claimed.describe(log, &ALL_SEGMENTS);
         if claimed.truncating.is_some() && claim.offsets.is_empty() {
             // The log may restart at another offset, so even its start is unknown.
             claim = PartitionClaim::default();
         }
-        claimed.manifest.record([Change::Partition(self.partition.clone(), claim)]);
+        self.manifest.record([Change::Partition(log.partition.clone(), claim)]);
     }
 
-    /// Calls `change`, and records the offsets and the segments whose base offsets it returns. Returns the manifest if
-    /// the log has a claim.
-    fn update_claim(
-        &self,
-        change: impl FnOnce(&mut Claimed) -> Range<Offset>,
-    ) -> Option<Arc<ManifestWriter>> {
-        let mut claims = self.store.claims.as_ref()?.lock();
-        let claimed = claims.as_mut()?;
+    /// Calls `change`, and records the offsets and the segments whose base offsets it returns. Returns whether the log has a claim.
+    fn update(&self, log: &Inner, change: impl FnOnce(&mut Claimed) -> Range<Offset>) -> bool {
+        let mut state = self.claimed.lock();
+        let Some(claimed) = &mut *state else { return false };
 
         let bases = change(claimed);
-        let claim = self.describe(claimed, &bases);
-        claimed.manifest.record([Change::Splice(self.partition.clone(), bases, claim)]);
-        Some(claimed.manifest.clone())
+        let claim = claimed.describe(log, &bases);
+        self.manifest.record([Change::Splice(log.partition.clone(), bases, claim)]);
+        true
     }
+}
 
-    /// Returns the base offset of the last segment that starts at or before `offset`, or 0.
-    fn base_before(&self, offset: Offset) -> Offset {
-        let segments = self.segments();
-        segments.floor_index(offset).map_or(Offset::ZERO, |index| segments.as_slice()[index].base_offset())
-    }
-
-    /// Returns the claim, with only the segments whose base offsets are in `bases`.
-    fn describe(&self, claimed: &Claimed, bases: &Range<Offset>) -> PartitionClaim {
-        let start = self.marks().log_start.min(claimed.truncating.unwrap_or(ALL_SEGMENTS.end));
-        let segments = self.segments();
-        let list = segments.as_slice();
-
-        let mut claims = Vec::new();
-        for (index, segment) in list.iter().enumerate().skip(segments.floor_index(bases.start).unwrap_or(0)) {
-            let base = segment.base_offset();
-            if base >= bases.end.min(claimed.end) {
-                break;
-            }
-            let end = list.get(index + 1).map_or(claimed.end, |next| next.base_offset().min(claimed.end));
-            if base >= bases.start
-                && let Some(offsets) = claimed.lasting_part(base..end)
-                && offsets.end > start
-            {
-                claims.push(SegmentClaim { offsets, size: segment.size() });
-            }
-        }
-        PartitionClaim { offsets: start..claimed.end, segments: Some(claims) }
-    }
+/// Returns the base offset of the last segment that starts at or before `offset`, or 0.
+fn base_before(log: &Inner, offset: Offset) -> Offset {
+    let segments = log.segments();
+    segments.floor_index(offset).map_or(Offset::ZERO, |index| segments.as_slice()[index].base_offset())
 }

@@ -221,7 +221,7 @@ impl Inner {
     /// Returns the offset of a deletion that only the journal has.
     pub(crate) fn journalled_deletion(&self) -> Option<Offset> {
         let offset = self.marks().deleted_before;
-        (offset > Offset::ZERO && Some(offset) > self.start_file.offset()).then_some(offset)
+        (offset > Offset::ZERO && Some(offset) > self.recorder.stored_start()).then_some(offset)
     }
 
     /// Commits the deletion of journalled records to the journal, if that has room. Unlike a commit of batches, it needs

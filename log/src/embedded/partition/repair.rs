@@ -8,7 +8,6 @@ use kseg_io_backends::{IoError, Op, OpenHow};
 use kseg_segment::Segment;
 
 use crate::error::{Error, Result};
-use crate::files::manifest::Change;
 use crate::kafka::partition::{Inner, Log};
 use crate::sync::MutexGuard;
 
@@ -50,7 +49,9 @@ impl<'a> RepairLog<'a> {
         let offsets = offsets.start.max(self.readable_start())..offsets.end;
         let Some(shared) = log.shared.as_ref().filter(|_| !offsets.is_empty()) else { return Ok(()) };
 
-        log.record_while_claimed(Change::Accept(log.partition.clone(), offsets));
+        if let Some(claim) = log.recorder.claim() {
+            claim.accept_loss(log, offsets);
+        }
         log.track_health(shared.store.manifest.sync_if_space())
     }
 

@@ -9,13 +9,13 @@ use kseg_segment::RollingLog;
 
 use super::journal::locate;
 use super::snapshot::DirSnapshot;
-use crate::files::state::Checkpoint;
+use crate::files::state::LogState;
 use crate::inspect::rolling::is_rolling_log;
 
 /// Returns whether the checkpoint of the standalone log in `dir` shows that `gap`, which ends at a segment, had records.
 pub fn is_claimed_by_log(backend: &dyn Backend, dir: &Path, gap: &Range<Offset>) -> bool {
     // The caller reports unreadable files itself.
-    let stored = Checkpoint::read_current(backend, dir).ok().flatten();
+    let stored = LogState::read_current(backend, dir).ok().flatten();
     stored.is_some_and(|stored| matches!(stored.claims(backend, dir, gap), Ok(true)))
 }
 
@@ -24,7 +24,7 @@ pub fn is_claimed_by_log(backend: &dyn Backend, dir: &Path, gap: &Range<Offset>)
 /// A batch that follows a gap and ends after this offset has a damaged base offset.
 pub fn gapless_end(backend: &dyn Backend, dir: &Path) -> Option<Offset> {
     let of_log = || {
-        let stored = Checkpoint::read_current(backend, dir).ok()??;
+        let stored = LogState::read_current(backend, dir).ok()??;
         stored.complete_from.map(|_| stored.recovery_point)
     };
     let of_rolling_log = || {

@@ -41,7 +41,7 @@ use crate::error::{Error, Result};
 use crate::files::manifest::PartitionClaim;
 use crate::files::segment_names::parse_padded_name;
 use crate::files::start_file::StartFile;
-use crate::files::state::{Checkpoint, files_of};
+use crate::files::state::{LogState, files_of};
 use crate::inspect::rolling::is_rolling_log;
 use crate::own_files::{LOG_START, PENDING, ROLLING_CHECKPOINT, STATE};
 
@@ -60,7 +60,7 @@ impl ClosedFolder {
     pub(crate) fn of_log(
         backend: &dyn Backend,
         folder: &Path,
-        state: &Checkpoint,
+        state: &LogState,
         entries: &[Entry],
     ) -> Result<Option<ClosedFolder>> {
         let sizes = segment_sizes(entries);
@@ -320,11 +320,11 @@ fn own_claim(backend: &dyn Backend, folder: &Path, entries: &[Entry]) -> Result<
 }
 
 /// Reads `kseg-state`, if it is among the `entries`. Other checks report a damaged file.
-fn read_state(backend: &dyn Backend, folder: &Path, entries: &[Entry]) -> Result<Option<Checkpoint>> {
+fn read_state(backend: &dyn Backend, folder: &Path, entries: &[Entry]) -> Result<Option<LogState>> {
     if !has(entries, STATE) {
         return Ok(None);
     }
-    match Checkpoint::read(backend, folder) {
+    match LogState::read(backend, folder) {
         Err(Error::Metadata { .. }) => Ok(None),
         state => state,
     }

@@ -17,7 +17,7 @@ use super::tail::JournalView;
 use crate::error::{Error, Result};
 use crate::files::offloaded::Offloaded;
 use crate::files::start_file::StartFile;
-use crate::files::state::Checkpoint;
+use crate::files::state::LogState;
 use crate::own_files::LOG_START;
 
 /// Returns the offset below which records were deleted on request. Lost files and offloading do not raise it.
@@ -44,11 +44,11 @@ pub struct OwnStart {
 
 /// Returns the log start offset that a log stored in its own `folder`.
 pub fn stored_log_start(backend: &dyn Backend, folder: &Path) -> Result<OwnStart> {
-    vouched_start(backend, folder, Checkpoint::read(backend, folder)?)
+    vouched_start(backend, folder, LogState::read(backend, folder)?)
 }
 
 /// Returns the higher offset of the start file of `folder` and its `state`, unless they are [left over](super::left_over).
-fn vouched_start(backend: &dyn Backend, folder: &Path, state: Option<Checkpoint>) -> Result<OwnStart> {
+fn vouched_start(backend: &dyn Backend, folder: &Path, state: Option<LogState>) -> Result<OwnStart> {
     let size = |path: PathBuf| backend.names().stat(&path).map(|stat| stat.map(|stat| stat.len));
     let has_file = size(folder.join(LOG_START))?.is_some();
     let checkpointed = state.map(|state| state.log_start);

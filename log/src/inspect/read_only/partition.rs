@@ -30,7 +30,7 @@ use crate::files::dir_lock;
 use crate::files::manifest::PartitionClaim;
 use crate::files::offset_checkpoint::CHECKPOINTS;
 use crate::files::partition_metadata::read_topic_id;
-use crate::files::state::Checkpoint;
+use crate::files::state::LogState;
 use crate::inspect::gap;
 use crate::inspect::rolling::is_rolling_log;
 use crate::kafka::config::{ConfigResolver, ConfigSources};
@@ -188,11 +188,11 @@ impl Partition {
     }
 
     /// Returns the checkpoint of a log without a data directory. An unreadable one is no evidence.
-    pub(super) fn own_checkpoint(&self) -> Option<Checkpoint> {
+    pub(super) fn own_checkpoint(&self) -> Option<LogState> {
         if self.is_file {
             return None;
         }
-        Checkpoint::read(&*self.backend, &self.dir).ok()?
+        LogState::read(&*self.backend, &self.dir).ok()?
     }
 
     /// Returns the offset up to which a checkpoint now shows that the log was synced. A store has its manifest instead.
@@ -441,7 +441,7 @@ impl Partition {
 /// Returns the offset that the records must reach according to a log's own `checkpoint`.
 ///
 /// A replica that is as its close has left it needs none. A truncation inside a batch leaves its end above the last record.
-pub(super) fn end_in(checkpoint: Checkpoint, layout: &Layout) -> Option<Offset> {
+pub(super) fn end_in(checkpoint: LogState, layout: &Layout) -> Option<Offset> {
     let is_as_closed =
         layout.segments.last().is_some_and(|last| checkpoint.is_closed_at(last.base, last.size));
     (checkpoint.complete_from.is_some() || !is_as_closed).then(|| checkpoint.recovery_point())

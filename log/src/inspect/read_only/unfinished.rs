@@ -34,7 +34,7 @@ use super::remains::find_pattern;
 use super::scanner::Scanner;
 use super::snapshot::DirSnapshot;
 use crate::files::dir_lock;
-use crate::files::state::Checkpoint;
+use crate::files::state::LogState;
 use crate::inspect::read_only::remains::Pattern;
 use crate::kafka::topic_name::parse_dir_name;
 
@@ -82,7 +82,7 @@ fn folder_writer(backend: &dyn Backend, segment: &BufferedFile, offset: Offset) 
     let paths = [Some(&**segment.path()), resolved.as_deref()];
     for folder in paths.into_iter().flatten().filter_map(Path::parent) {
         if names.is_locked(folder) {
-            let flushed = Checkpoint::read(backend, folder).ok()?.map(|stored| stored.recovery_point());
+            let flushed = LogState::read(backend, folder).ok()?.map(|stored| stored.recovery_point());
             return (flushed <= Some(offset)).then_some(order);
         }
 

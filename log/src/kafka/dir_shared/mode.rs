@@ -20,6 +20,11 @@ impl Mode {
         self != Mode::Replica
     }
 
+    /// Returns whether the backend has a reserve for a full disk.
+    pub(crate) fn has_reserve(self) -> bool {
+        self == Mode::Store
+    }
+
     /// Returns the rules for the logs of a data directory.
     pub(crate) fn dir_rules(self) -> DirRules {
         if self.is_only_copy() { DirRules::EMBEDDED } else { DirRules::KAFKA }

@@ -159,7 +159,7 @@ impl Inner {
     /// Removes the `.deleted` files of a log that is being closed. After a failure, the next open removes them.
     pub(super) fn remove_delayed(&self) {
         // A broker that stores the checkpoints itself gets Kafka's behaviour.
-        let is_as_in_kafka = self.checkpoint.is_none() && self.shared.is_none();
+        let is_as_in_kafka = !self.recorder.has_state() && self.shared.is_none();
         if !is_as_in_kafka && self.delayed_removals.load(Ordering::Relaxed) > 0 {
             self.background_errors.note("delete-file", self.remove_with(Suffix::Deleted));
             self.note_dir_change();

@@ -80,7 +80,7 @@ impl Inner {
 
     /// Lowers the entries that a data directory has left for a log that is now standalone, and is being truncated to `end`.
     pub(super) fn lower_parent_checkpoints(&self, end: Offset) -> Result<()> {
-        if self.shared.is_some() || self.checkpoint.is_none() || self.data_dir.is_none() {
+        if self.shared.is_some() || !self.recorder.has_state() || self.data_dir.is_none() {
             return Ok(());
         }
         for name in [RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS] {

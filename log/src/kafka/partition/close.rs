@@ -48,7 +48,7 @@ impl Log {
     /// Closes the log. With `unsynced`, the files that only a clean shutdown relies on are added to it instead of synced.
     pub(crate) fn close_with(&self, unsynced: Option<&mut Vec<PathBuf>>) -> Result<()> {
         // A log with a checkpoint file of its own records the clean close itself.
-        let mut unsynced = unsynced.filter(|_| self.inner.checkpoint.is_none());
+        let mut unsynced = unsynced.filter(|_| !self.inner.recorder.has_state());
 
         let closed = self.inner.locked_with_sealed(|writer, _| {
             if self.inner.abandoned.load(Ordering::Acquire) {
@@ -77,7 +77,7 @@ impl Log {
             let offsets = self.log_start_offset()..self.inner.log_end();
             first = first.and(self.inner.need_snapshot_at(writer, self.inner.replay_start(&offsets)));
             first = first.and(self.inner.settle_swap());
-            first = first.and(self.inner.settle_start_file());
+            first = first.and(self.inner.recorder.before_close(&self.inner));
             first = first.and(self.inner.write_new_epochs());
             first = first.and(self.save_settings_for_close());
             // The flush after a roll or a recovery may not have run yet.
@@ -112,7 +112,7 @@ impl Log {
                     drop(marks);
                     self.inner.high_watermark_moved(writer);
                     self.inner.settle_durable();
-                    first = self.inner.checkpoint_closed();
+                    first = self.inner.recorder.closed(&self.inner);
                     self.inner.note_last_file();
                 }
                 Err(error) => {
@@ -177,7 +177,7 @@ impl Inner {
     /// Lets another writer open the folder.
     fn release_folder(&self) {
         self.headroom.release(&self.partition);
-        self.release_checkpoint();
+        self.recorder.release();
         *self.folder_lock.lock() = None;
     }
 

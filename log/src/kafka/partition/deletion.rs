@@ -1,7 +1,7 @@
 //! Durable deletions of a log's first records, and the size of those that are still on disk.
 //!
 //! A store commits a deletion to the journal, which hides the records from record readers. A checkpoint later *stores* it:
-//! it syncs the records, writes the [start file](super::start_file) and raises the log start offset. Only then can
+//! it syncs the records, writes the [start file](crate::files::start_file) and raises the log start offset. Only then can
 //! retention remove their segments.
 //!
 //! A deletion is also stored by maintenance, or when it can free 1 MiB. On a full disk, one outside a transaction is stored
@@ -93,9 +93,8 @@ impl Inner {
         match self.store_deletion(offset) {
             Err(full) if full.is_disk_full() => self.store_deletion_without_space(offset, full),
             Err(overtaken @ Error::OffsetOutOfRange { .. }) => {
-                // The deletion must not apply to the records that reuse its offsets.
                 self.marks.write().deleted_before = Offset::ZERO;
-                self.track_health(self.lower_start_file())?;
+                self.track_health(self.recorder.cancel_deletion(self))?;
                 Err(overtaken)
             }
             stored => stored,
@@ -121,7 +120,7 @@ impl Inner {
             self.flush_for(self.log_end())?;
         }
 
-        self.track_health(self.raise_start_file(offset))?;
+        self.track_health(self.recorder.store_deletion(self, offset))?;
         self.hide_before(offset);
         self.locked(|writer, deferred| {
             // The deletion is stored, although a follower may have lowered its high watermark since the check.
@@ -132,10 +131,10 @@ impl Inner {
             }
 
             self.increment_log_start(writer, deferred, offset)?;
-            self.checkpoint_log_start()
+            self.tolerate_full_disk(self.recorder.start_raised(self))
         })?;
 
-        hooks::after_deleting_records(self);
+        self.recorder.catch_up(self);
         self.locate_start()
     }
 

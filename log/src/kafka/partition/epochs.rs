@@ -142,7 +142,7 @@ impl Inner {
     /// Returns whether the local batches show where each epoch starts.
     fn has_rebuildable_epochs(&self) -> bool {
         let has_all_batches = !self.is_tiered() && !self.config().cleanup_policy.compact;
-        self.epochs.read().is_empty() || (has_all_batches && !self.has_reserve)
+        self.epochs.read().is_empty() || (has_all_batches && !self.mode.has_reserve())
     }
 
     /// Works like [`write_new_epochs`](Self::write_new_epochs) without the writer lock.
@@ -293,7 +293,7 @@ impl Inner {
         let has_changed = self.epochs.write().truncate_from_start(start).write == FileWrite::Background;
         let saves_space = || {
             self.dir_rules().spares_reserve
-                && self.start_file.offset() >= Some(start)
+                && self.recorder.stored_start() >= Some(start)
                 && self.has_less_space_than(TRIM_SPACE_MIN)
         };
         if has_changed && !saves_space() {

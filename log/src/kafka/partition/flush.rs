@@ -133,12 +133,8 @@ impl Inner {
         self.sync_dir_changes()?;
         self.flush_new_epochs()?;
         self.check_files_from(writer.as_deref(), begun.durable)?;
-        if reached > begun.durable {
-            self.withdraw_close()?;
-        }
 
-        hooks::after_flush(self, reached, &begun);
-        self.checkpoint_flushed(reached, &begun);
+        self.recorder.flushed(self, reached, &begun)?;
         if self.mode == Mode::Unreplicated {
             // This precedes the durable offset, so that an acknowledged record is readable.
             self.commit_flushed(writer, reached, &begun);

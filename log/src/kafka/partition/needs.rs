@@ -114,7 +114,7 @@ impl Inner {
 
     /// Returns whether the loss of the needed snapshot fails the open. A store has no idempotent producers.
     pub(super) fn guards_snapshot(&self) -> bool {
-        self.knows_contents() && self.mode != Mode::Store
+        self.recorder.knows_contents() && self.mode != Mode::Store
     }
 
     /// Records whether the producers need the snapshot at `first`, the base offset of the segment with the log start.

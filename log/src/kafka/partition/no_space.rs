@@ -67,7 +67,7 @@ impl Inner {
     /// Makes a deletion durable after [`store_deletion`](Self::store_deletion) has failed with `full`.
     #[cold]
     pub(super) fn store_deletion_without_space(self: &Arc<Self>, offset: Offset, full: Error) -> Result<()> {
-        if self.has_reserve {
+        if self.mode.has_reserve() {
             return Err(full);
         }
         if self.has_waiting_records_before(offset) {
@@ -85,13 +85,13 @@ impl Inner {
             self.check_changeable(writer)?;
             let segments = self.segments();
             let frees_segment = segments.floor_index(offset) > Some(0) || offset == self.log_end();
-            if self.checkpoint.is_none() && !frees_segment {
+            if !self.recorder.has_state() && !frees_segment {
                 return Err(full);
             }
 
             self.increment_log_start(writer, deferred, offset)?;
-            if self.checkpoint.is_some() {
-                match self.store_log_start() {
+            if self.recorder.has_state() {
+                match self.recorder.start_raised(self) {
                     Err(error) if error.is_disk_full() => {}
                     stored => return stored,
                 }
@@ -105,12 +105,12 @@ impl Inner {
             }
 
             match self.find_spare(segments.as_slice())? {
-                Some(spare) => self.raise_start_file_in(&spare, offset),
-                None => self.raise_start_file(offset),
+                Some(spare) => self.recorder.store_deletion_in(self, &spare, offset),
+                None => self.recorder.store_deletion(self, offset),
             }
         })?;
 
-        hooks::after_deleting_records(self);
+        self.recorder.catch_up(self);
         self.locate_start()
     }
 
@@ -129,7 +129,7 @@ impl Inner {
     pub(super) fn needs_space_of_active(&self) -> bool {
         let size = self.segments().active().map_or(0, |active| active.size());
         let is_deleted = size > 0 && self.marks().log_start == self.log_end();
-        is_deleted && !self.has_reserve && self.has_less_space_than(size)
+        is_deleted && !self.mode.has_reserve() && self.has_less_space_than(size)
     }
 
     /// Rolls, so that the active segment can be deleted. Returns `false` if the deletion of the others must free space first.
@@ -138,7 +138,7 @@ impl Inner {
         writer: &mut Writer,
         deferred: &mut Deferred,
     ) -> Result<bool> {
-        let can_wait = !self.has_reserve && self.segments().as_slice().len() > 1;
+        let can_wait = !self.mode.has_reserve() && self.segments().as_slice().len() > 1;
         let prepared = if self.syncs_before_roll() { self.write_or_clear_new_epochs() } else { Ok(()) };
         match prepared.and_then(|()| self.roll_as(writer, deferred, None, Sealed::Obsolete)) {
             Err(error) if error.is_disk_full() && can_wait => {

@@ -96,7 +96,8 @@ impl Log {
         }
         self.inner.locked(|writer, deferred| {
             let moved = self.inner.increment_log_start(writer, deferred, offset)?;
-            self.inner.checkpoint_log_start().map(|()| moved)
+            self.inner.tolerate_full_disk(self.inner.recorder.start_raised(&self.inner))?;
+            Ok(moved)
         })
     }
 

@@ -63,7 +63,7 @@ use crate::extensible::Extensible;
 use crate::files::config::folder_settings::FolderSettings;
 use crate::files::dir_lock::{HeldByCaller, LOCK};
 use crate::files::start_file::StartFile;
-use crate::files::state::Checkpoint;
+use crate::files::state::LogState;
 use crate::inspect::read_only::lone::{data_dir_of, named_path, parent_of};
 use crate::kafka::config::{ConfigResolver, LogConfig};
 use crate::kafka::dir_shared::DirShared;
@@ -76,8 +76,8 @@ use crate::kafka::partition::group_commit::GroupCommit;
 use crate::kafka::partition::lease::Lease;
 use crate::kafka::partition::marks::{LogPosition, Mark, Marks};
 use crate::kafka::partition::observer::Observer;
-use crate::kafka::partition::own_state::OpenCheckpoint;
 use crate::kafka::partition::producer_tracking::{EXPIRATION_CHECK_MS, EXPIRATION_MS};
+use crate::kafka::partition::recorder::Recorder;
 use crate::kafka::partition::replay_warnings::ReplayWarnings;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::versioned::Versioned;
@@ -348,8 +348,8 @@ impl Log {
         let owner =
             super::Owner { inner: Arc::clone(&inner), report, resumed_at, settings, _flush_task: flush_task };
         let mut log = Log { inner, owner: Arc::new(owner) };
-        if is_start_unsynced {
-            log.inner.persist_start_file().inspect_err(|_| log.abandon())?;
+        if is_start_unsynced && let Some(start) = log.inner.recorder.stored_start() {
+            log.inner.recorder.store_deletion(&log.inner, start).inspect_err(|_| log.abandon())?;
         }
         hooks::after_load(&mut log, mode).inspect_err(|_| log.abandon())?;
         log.save_settings().inspect_err(|_| log.abandon())?;
@@ -448,7 +448,7 @@ struct Place<'a> {
 /// The state that a log has stored in its own folder.
 #[derive(Default)]
 struct StoredState {
-    checkpoint: Option<Checkpoint>,
+    checkpoint: Option<LogState>,
     /// Whether each sealed segment is known to end where the next one starts.
     is_contiguous: bool,
     /// The settings that the log must save.
@@ -473,17 +473,14 @@ fn apply_stored(
             if let Some(root) = data_dir {
                 checkpoint::remove_marker(&*options.backend, root, report)?;
             }
-            StoredState {
-                settings: single.settings,
-                ..Checkpoint::load(place, durable_end, options, report)?
-            }
+            StoredState { settings: single.settings, ..LogState::load(place, durable_end, options, report)? }
         }
         Owner::DataDir => {
-            StoredState { checkpoint: Checkpoint::adopt(dir, options)?, ..StoredState::default() }
+            StoredState { checkpoint: LogState::adopt(dir, options)?, ..StoredState::default() }
         }
         Owner::Caller => {
             tiered = tiered || ConfigResolver::is_tiered_folder(&*options.backend, dir, partition)?;
-            Checkpoint::withdraw(&*options.backend, dir)?;
+            LogState::withdraw(&*options.backend, dir)?;
             StoredState::default()
         }
     };
@@ -498,7 +495,7 @@ struct LockedFolder {
     partition: TopicPartition,
     data_dir: Option<PathBuf>,
     start_file: StartFile,
-    checkpoint: Option<Checkpoint>,
+    checkpoint: Option<LogState>,
     epochs: LeaderEpochCache,
     claim: Box<dyn Held>,
     lock: Option<DirLock>,
@@ -510,7 +507,7 @@ struct LoadStart {
     clean: bool,
     log_start_offset: Offset,
     recovery_point: Offset,
-    checkpoint: Option<Checkpoint>,
+    checkpoint: Option<LogState>,
     is_contiguous: bool,
 }
 
@@ -527,12 +524,8 @@ impl Inner {
         let LockedFolder { partition, data_dir, start_file, checkpoint, epochs, claim, lock } = folder;
         let zero =
             Mark { offset: Offset::ZERO, place: Some(LogPosition { segment: Offset::ZERO, position: 0 }) };
-        // A data directory continues the evidence of a standalone log until its manifest has a claim, but does not start it.
-        let keeps_evidence = mode.protect_durable
-            && checkpoint.is_some_and(|stored| match shared.as_deref() {
-                Some(dir) => stored.complete_from.is_some() && !hooks::claims_segments(dir, &partition),
-                None => true,
-            });
+        let is_claimed = shared.as_deref().is_some_and(|dir| hooks::claims_segments(dir, &partition));
+        let recorder = Recorder::new(checkpoint, start_file, mode, shared.as_deref(), is_claimed);
         // A removal uses the lease too, so it must not run inside a call of the lease.
         let lease = Lease::new(removals.plain_backend(), dir);
         let waiters = Waiters::new(shared.as_deref());
@@ -591,8 +584,8 @@ impl Inner {
             last_flush_ms: AtomicI64::new(0),
             oldest_retained_ms: AtomicI64::new(i64::MIN),
             group_commit: GroupCommit::new(),
-            store: hooks::PartitionStore::new(shared.as_deref()),
-            start_file,
+            store: hooks::PartitionStore::new(),
+            recorder,
             deleted: Default::default(),
             waiters,
             last_file: Arc::default(),
@@ -614,11 +607,8 @@ impl Inner {
             mode: mode.role,
             decompressed_limit: options.decompressed_bytes_max.unwrap_or(usize::MAX).min(i32::MAX as usize),
             headroom: super::headroom::Share::new(shared.as_ref().map(|shared| &shared.space_needs)),
-            has_reserve: mode.role == Mode::Store,
             shared,
-            keeps_evidence,
             needs: Mutex::default(),
-            checkpoint: checkpoint.map(OpenCheckpoint::new).map(Mutex::new),
             folder_lock: Mutex::new(Some(FolderLock { _lease: lease, _claim: claim, _lock: lock })),
         })
     }
@@ -663,7 +653,7 @@ impl Inner {
                 let Some(checkpoint) = checkpoint else { return Ok(()) };
                 self.marks.write().set_high_watermark(checkpoint.high_watermark);
                 self.high_watermark_moved(writer);
-                self.checkpoint_opened(loading.complete_from)
+                self.recorder.opened(self, loading.complete_from)
             });
             let doubts = std::mem::take(&mut loading.doubts);
             (report.doubts, report.more_doubts) = doubts.into_parts();
@@ -733,7 +723,7 @@ struct Loading<'l> {
     /// The snapshots at the bases of segments that recovery has yet to reach, in a compacted log.
     kept_snapshots: BTreeSet<Offset>,
     /// The log's own checkpoint, as the last writer has left it.
-    checkpoint: Option<Checkpoint>,
+    checkpoint: Option<LogState>,
     /// Whether each sealed segment of a closed log has been found to end where the next one starts.
     is_contiguous: bool,
     /// The offset from which each recovered segment reaches the next one, if the log keeps evidence.
@@ -761,10 +751,9 @@ impl Loading<'_> {
         self.log.marks.write().log_start = start;
 
         // This brings the copies in memory up to date.
-        self.checkpoint = Checkpoint::read(&*self.log.backend, &self.log.dir)?;
-        self.log.checkpoint_before_truncation(start)?;
-        self.log.checkpoint_truncated()?;
-        self.log.lower_start_file()?;
+        self.checkpoint = LogState::read(&*self.log.backend, &self.log.dir)?;
+        self.log.recorder.before_truncation(self.log, start)?;
+        self.log.recorder.restarted(self.log)?;
         Ok(files)
     }
 

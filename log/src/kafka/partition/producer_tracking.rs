@@ -265,7 +265,7 @@ impl Inner {
 
         // After a clean shutdown, Kafka takes a missing snapshot for one without producers.
         let is_optional =
-            writer.producers.is_empty() && (!self.has_reserve || self.could_omit_snapshot(writer));
+            writer.producers.is_empty() && (!self.mode.has_reserve() || self.could_omit_snapshot(writer));
         let offset = match self.take_snapshot(writer, unsynced.is_none()) {
             Err(Error::Io(error)) if error.verdict() == Verdict::NoSpace && is_optional => None,
             taken => taken?,

@@ -108,7 +108,7 @@ impl Log {
                 return Err(log.out_of_range(offset, marks.log_start, high_watermark));
             }
             log.increment_log_start(writer, deferred, offset)?;
-            log.checkpoint_log_start()?;
+            log.tolerate_full_disk(log.recorder.start_raised(log))?;
             Ok(log.marks().log_start)
         })
     }
@@ -265,8 +265,7 @@ impl Inner {
             self.increment_log_start(writer, deferred, start)?;
             self.need_snapshot_at(writer, start)?;
         }
-        self.checkpoint_before_deletion()?;
-        hooks::before_deleting_segments(self)?;
+        self.recorder.before_deleting_segments(self)?;
         self.removing_oldest(|| self.remove_from_start(writer, deferred, gone.clone()))?;
 
         if let Some(snapshot) = unsaved {

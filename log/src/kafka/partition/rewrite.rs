@@ -210,7 +210,7 @@ impl<'l> Rewrite<'l> {
 
         // Recovery could not find an epoch whose first batch is gone.
         let left = left.and_then(|()| log.flush_new_epochs());
-        let prepared = left.and(self.redeem(new)).and_then(|()| hooks::before_swap(log, range, new));
+        let prepared = left.and(self.redeem(new)).and_then(|()| log.recorder.before_swap(log, range, new));
         let replaced = log.replace(old, new, prepared);
         if replaced.is_ok() {
             let mut rewrites = log.rewrites.lock();
@@ -218,7 +218,7 @@ impl<'l> Rewrite<'l> {
         }
         // Only the next open knows the segments of a fenced log.
         if !log.fence.is_set() && !log.has_unsettled_swap.load(Ordering::Relaxed) {
-            hooks::after_swap(log);
+            log.recorder.swapped(log);
         }
         log.track_health(replaced)
     }

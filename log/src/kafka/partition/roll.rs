@@ -170,7 +170,7 @@ impl Inner {
             }
             self.fence_on(active.seal().map_err(|e| self.wrap(e)))?;
             // A store takes the new files from its reserve.
-            let avoids_new_files = sealed == Sealed::Obsolete && !self.has_reserve;
+            let avoids_new_files = sealed == Sealed::Obsolete && !self.mode.has_reserve();
             if self.syncs_before_roll() {
                 let flushed = Segment::flush_batches(&[&*active]).remove(0);
                 self.fence_on(flushed.map_err(|e| self.wrap(e)))?;
@@ -205,7 +205,7 @@ impl Inner {
             Ok(Some(_)) => self.note_dir_change(),
             Ok(None) => {}
             // The earlier segments have the same state, and their deletion saves it.
-            Err(error) if error.is_disk_full() && !self.has_reserve => {}
+            Err(error) if error.is_disk_full() && !self.mode.has_reserve() => {}
             Err(error) => return Err(error),
         }
         self.high_watermark_moved(writer);
@@ -232,7 +232,7 @@ impl Inner {
                 log.background_errors.note("flush-log", flushed);
             }
         });
-        self.checkpoint_rolled(deferred);
+        self.recorder.rolled(self, deferred);
         if self.dir_rules().syncs_folder_on_roll || self.mode.is_only_copy() {
             // A lack of descriptors must refuse the append that has caused the roll before it is written.
             self.sync_dir_changes()?;

@@ -201,7 +201,7 @@ impl Log {
     /// Returns whether compaction must leave no gaps between batches, so that a damaged base offset has no place to move to.
     #[doc(hidden)]
     pub fn forbids_gaps(&self) -> bool {
-        self.inner.knows_contents()
+        self.inner.recorder.knows_contents()
     }
 
     /// Returns the offset of [`keep_markers_from`](Self::keep_markers_from).
@@ -345,7 +345,7 @@ impl Inner {
         };
         // Retention has deleted the first of the old segments, so the swap brings records from before the log start back.
         if self.segments().floor_index(first.base).is_none() {
-            self.raise_start_file(self.marks().log_start)?;
+            self.recorder.store_deletion(self, self.marks().log_start)?;
         }
         for old in going {
             self.forget_unsynced_rolls(old.base_offset()..=old.base_offset())?;
@@ -457,7 +457,7 @@ impl Inner {
 
         self.has_unsettled_swap.store(false, Ordering::Relaxed);
         self.note_dir_change();
-        hooks::after_swap(self);
+        self.recorder.swapped(self);
         Ok(())
     }
 

@@ -141,7 +141,7 @@ impl Log {
                 self.inner.check_descriptors()?;
                 self.inner.settle_swap()?;
                 let truncate = || self.inner.truncate_fully(writer, deferred, offset, log_start);
-                self.inner.finish_or_fence(hooks::around_truncation(&self.inner, Offset::ZERO, truncate))
+                self.inner.run_truncation(Offset::ZERO, truncate)
             })
         })
     }
@@ -171,7 +171,7 @@ impl Inner {
         }
         if dir.may_exceed(LOG_STARTS, &self.partition, end) {
             // The log lowers this file atomically with its segments.
-            self.raise_start_file(start)?;
+            self.recorder.store_deletion(self, start)?;
         }
 
         let truncate = || {
@@ -211,7 +211,7 @@ impl Inner {
         self.check_descriptors()?;
         self.settle_swap()?;
         let truncate = || self.truncate_to(writer, deferred, offset);
-        self.finish_or_fence(hooks::around_truncation(self, offset, truncate)).map(Truncation::Done)
+        self.run_truncation(offset, truncate).map(Truncation::Done)
     }
 
     /// Returns an offset that the files still reach during and after a truncation to `offset`.
@@ -244,12 +244,15 @@ impl Inner {
         }
     }
 
+    /// Runs `truncate`, which removes the records from `offset` on, and keeps the record of the log true.
+    fn run_truncation<T>(&self, offset: Offset, truncate: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.finish_or_fence(self.recorder.around_truncation(self, offset, truncate))
+    }
+
     /// Completes a multi-step change by lowering the checkpoint if needed. Any error fences the log, because
     /// only reopening can repair a partial change.
     pub(crate) fn finish_or_fence<T>(&self, result: Result<T>) -> Result<T> {
-        let result = result.and_then(|value| self.checkpoint_truncated().map(|()| value));
-        let result = result.and_then(|value| hooks::after_truncation(self).map(|()| value));
-        let result = result.and_then(|value| self.limit_start_file().map(|()| value));
+        let result = result.and_then(|value| self.recorder.truncated(self).map(|()| value));
         if let Err(error) = &result {
             self.fence.set(error);
         }
@@ -291,11 +294,11 @@ impl Inner {
         offset: Offset,
     ) -> Result<()> {
         let end = self.batch_base(offset)?;
-        self.checkpoint_before_truncation(self.end_kept_below(end))?;
+        self.recorder.before_truncation(self, self.end_kept_below(end))?;
         self.remove_from(writer, deferred, end)?;
 
         if self.active()?.next_offset().map_err(|e| self.wrap(e))? < end {
-            self.checkpoint_before_gap(end)?;
+            self.recorder.before_gap(self, end)?;
             self.roll(writer, deferred, None)?;
         }
         Ok(())
@@ -323,7 +326,7 @@ impl Inner {
                 self.check_descriptors()?;
                 self.settle_swap()?;
                 let remove = || self.remove_from(writer, deferred, end);
-                self.finish_or_fence(hooks::around_truncation(self, end, remove))
+                self.run_truncation(end, remove)
             })
         })
     }
@@ -412,7 +415,7 @@ impl Inner {
         delayed: &[Offset],
     ) -> Result<()> {
         self.lower_parent_checkpoints(end)?;
-        self.checkpoint_before_truncation(end)?;
+        self.recorder.before_truncation(self, end)?;
 
         if writer.producers.latest_snapshot() <= Some(end) {
             return Ok(());
@@ -446,7 +449,7 @@ impl Inner {
         let segments = self.segments();
         let all = segments.as_slice().to_vec();
         self.withdraw_offsets_above(writer, deferred, offset, &[])?;
-        self.checkpoint_before_gap(offset)?;
+        self.recorder.before_gap(self, offset)?;
         self.set_needed_snapshot(None)?;
         self.begin_restart(&all, offset)?;
         self.forget_unsynced_rolls(..)?;
@@ -474,8 +477,7 @@ impl Inner {
         self.rebuild_producers_again(writer, log_start, offset, Replay::IfProducers)?;
         self.high_watermark_moved(writer);
 
-        self.checkpoint_truncated()?;
-        self.lower_start_file()?;
+        self.recorder.restarted(self)?;
         self.lower_cleaner_checkpoint(offset);
         self.end_restart(offset)
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{BatchHeader, LeaderEpoch, Offset, Timestamp};
-use kseg_log::internal::files::{Checkpoint, EPOCH_JUMP_MAX, SegmentClaim, UnsyncedRoll};
+use kseg_log::internal::files::{EPOCH_JUMP_MAX, LogState, SegmentClaim, UnsyncedRoll};
 use kseg_log::internal::inspect::{BufferedFile, Result, field, is_claimed};
 use kseg_segment::{FileKind, Suffix, file_name};
 
@@ -116,7 +116,7 @@ impl Walk<'_> {
     /// Returns whether the last writer has closed the log cleanly, which leaves a snapshot at its end.
     fn is_closed(&self) -> bool {
         let Some(folder) = self.scanner.path().parent() else { return false };
-        match Checkpoint::read(self.backend, folder) {
+        match LogState::read(self.backend, folder) {
             Ok(Some(own)) => own.is_closed_at(Offset::new(self.base), self.size()),
             _ => matches!(
                 self.backend.names().stat(&folder.with_file_name(CleanShutdown::FILE_NAME)),

@@ -12,11 +12,11 @@ use super::{LoadReport, OpenOptions, Place, StoredState};
 use crate::embedded::hooks;
 use crate::error::Result;
 use crate::files::offset_checkpoint::OffsetCheckpoint;
-use crate::files::state::{Checkpoint, files_among};
+use crate::files::state::{LogState, files_among};
 use crate::inspect::read_only::left_over::{self, ClosedFolder};
 use crate::own_files::STATE;
 
-impl Checkpoint {
+impl LogState {
     /// Completes `options` for a standalone log. A clean shutdown is only assumed if the checkpoint confirms it.
     ///
     /// The manifest of its data directory has shown that the records below `durable_end` were durable.
@@ -28,7 +28,7 @@ impl Checkpoint {
     ) -> Result<StoredState> {
         let Place { dir, partition, data_dir } = place;
         let backend = &*options.backend;
-        let stored = Checkpoint::read(backend, dir)?;
+        let stored = LogState::read(backend, dir)?;
         let mut entries = backend.names().list(dir)?;
 
         let closed =
@@ -48,13 +48,13 @@ impl Checkpoint {
                 stored.drop_outdated_claim(backend, dir, last_segment)?;
                 stored
             }
-            (None, None) => Checkpoint::EMPTY,
+            (None, None) => LogState::EMPTY,
             (None, Some((base, _))) => {
                 // A snapshot inside the last segment was written by a close or a recovery, which covered the others.
                 let last_snapshot = files_among(backend, dir, &entries, FileKind::Snapshot)?.pop();
                 let covered = last_snapshot.filter(|&(offset, _)| offset > base).map(|_| base);
                 let recovery_point = from_data_dir(RECOVERY_POINTS)?.or(covered).unwrap_or(Offset::ZERO);
-                Checkpoint { recovery_point, ..Checkpoint::EMPTY }
+                LogState { recovery_point, ..LogState::EMPTY }
             }
         };
         checkpoint.recovery_point = checkpoint.recovery_point.max(durable_end);
@@ -77,7 +77,7 @@ impl Checkpoint {
     /// Withdraws the claims of a closed log whose next writer does not maintain them.
     pub(super) fn withdraw(backend: &dyn Backend, dir: &Path) -> Result<()> {
         // The caller does not rely on the file, so its damage is no error.
-        let Ok(Some(stored)) = Checkpoint::read(backend, dir) else { return Ok(()) };
+        let Ok(Some(stored)) = LogState::read(backend, dir) else { return Ok(()) };
         if let Some(end) = stored.closed_end() {
             backend.names().replace(&dir.join(STATE), &stored.changed_to(end))?;
         }
@@ -85,8 +85,8 @@ impl Checkpoint {
     }
 
     /// Merges the checkpoint of a formerly standalone log, if there is one, into the `options` from a data directory.
-    pub(super) fn adopt(dir: &Path, options: &mut OpenOptions) -> Result<Option<Checkpoint>> {
-        Ok(Checkpoint::read_current(&*options.backend, dir)?.inspect(|stored| {
+    pub(super) fn adopt(dir: &Path, options: &mut OpenOptions) -> Result<Option<LogState>> {
+        Ok(LogState::read_current(&*options.backend, dir)?.inspect(|stored| {
             options.log_start_offset = options.log_start_offset.max(stored.log_start);
             if !options.clean {
                 // The directory's recovery point does not reflect what happened while the log was open on its own.

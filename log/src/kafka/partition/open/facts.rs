@@ -114,8 +114,8 @@ impl Loading<'_> {
     /// Returns whether the gap from `offset` to the last batch of the log is damage that a repair must remove.
     pub(super) fn is_gap_damage(&mut self, offset: Offset, last_batch: Range<Offset>) -> bool {
         let log = self.log;
-        let has_own_claim =
-            log.keeps_evidence && self.checkpoint.is_some_and(|stored| stored.complete_from.is_some());
+        let has_own_claim = log.recorder.has_own_evidence()
+            && self.checkpoint.is_some_and(|stored| stored.complete_from.is_some());
         // Such a log rejects appends after a gap, and its compaction leaves none.
         let is_claimed = has_own_claim || (log.mode.is_only_copy() && hooks::is_claimed_gapless(log));
         let facts = GapFacts {
@@ -126,13 +126,13 @@ impl Loading<'_> {
             has_own_claim,
         };
 
-        let rules = if log.keeps_evidence { DirRules::EMBEDDED } else { log.dir_rules() };
+        let rules = if log.recorder.has_own_evidence() { DirRules::EMBEDDED } else { log.dir_rules() };
         let Some(reason) = judge_gap(self.mode, rules, &facts) else { return false };
 
         // A replica may have accepted the gap, unless the checkpoint shows that the batch used to end without it.
         let gap = offset..facts.last_batch.start;
         let end_without_gap = facts.last_batch.end.get() - (gap.end.get() - gap.start.get());
-        if log.keeps_evidence && !is_claimed && end_without_gap != self.recovery_point.get() {
+        if log.recorder.has_own_evidence() && !is_claimed && end_without_gap != self.recovery_point.get() {
             self.report.lost_offsets.push(gap);
             return false;
         }

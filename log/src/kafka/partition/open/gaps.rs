@@ -61,7 +61,7 @@ impl Loading<'_> {
     /// Checks the listing, before any file is changed.
     pub(super) fn check_listed_segments(&mut self, files: &[SegmentFile]) -> Result<()> {
         let log = self.log;
-        if !log.keeps_evidence || log.is_tiered() {
+        if !log.recorder.has_own_evidence() || log.is_tiered() {
             return Ok(());
         }
         let bases = bases_of(files);
@@ -103,8 +103,8 @@ impl Loading<'_> {
             return Ok(());
         }
         let needs = log.load_needs()?;
-        let was_visited =
-            self.checkpoint.is_some_and(|stored| stored.complete_from.is_none()) && log.keeps_evidence;
+        let was_visited = self.checkpoint.is_some_and(|stored| stored.complete_from.is_none())
+            && log.recorder.has_own_evidence();
         if !log.guards_snapshot() || was_visited {
             return Ok(());
         }
@@ -125,7 +125,7 @@ impl Loading<'_> {
     /// Checks the recovered segments, which reach `end` if there are any, and finds the offset from which they are complete.
     pub(super) fn check_recovered_segments(&mut self, end: Option<Offset>) -> Result<()> {
         let log = self.log;
-        if !log.keeps_evidence {
+        if !log.recorder.has_own_evidence() {
             return Ok(());
         }
 

@@ -79,7 +79,7 @@ impl Loading<'_> {
         position: u64,
         offset: Offset,
     ) -> Result<Saving> {
-        if !self.log.has_reserve && offset >= self.recovery_point {
+        if !self.log.mode.has_reserve() && offset >= self.recovery_point {
             return Ok(Saving::Unflushed);
         }
         let (Some(dir), Some(free)) = (&self.log.shared, self.free_space()) else { return Ok(Saving::Copy) };

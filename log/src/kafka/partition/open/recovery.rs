@@ -94,7 +94,7 @@ impl Loading<'_> {
 
         // Recovery finds the gap before a raised last offset. A store's manifest shows it too, unless all records are deleted.
         let is_emptied_store = log.dir_rules().has_consecutive_offsets && expected == Some(self.log_start);
-        if is_intact && expected.is_some() && (log.keeps_evidence || is_emptied_store) {
+        if is_intact && expected.is_some() && (log.recorder.has_own_evidence() || is_emptied_store) {
             is_intact = last.next_offset().map_err(|e| log.wrap(e))? <= self.recovery_point;
             self.report.left_at = expected.filter(|_| !is_intact);
         }
@@ -343,7 +343,9 @@ impl Loading<'_> {
         if matches!(saving, Saving::InPlace) && self.keep_damage(segment, later, position)? {
             return Ok(None);
         }
-        hooks::before_cutting_damage(log, checked.next_offset)?;
+        if let Some(claim) = log.recorder.claim() {
+            claim.keep_beyond(log, checked.next_offset)?;
+        }
         self.set_aside(later)?;
 
         let recovered = match saving {

@@ -26,7 +26,7 @@ use super::LoadReport;
 use crate::error::Result;
 use crate::files::segment_names::parse_own_name;
 use crate::files::start_file::StartFile;
-use crate::files::state::Checkpoint;
+use crate::files::state::LogState;
 use crate::files::swap_list::outcome::SwapOutcome;
 use crate::files::swap_list::parse_list_name;
 use crate::files::unsynced_roll::UnsyncedRoll;
@@ -163,7 +163,7 @@ impl Folder<'_> {
         if StartFile::read(self.backend, self.dir)?.offset() > Some(start) {
             StartFile::create(self.backend, self.dir, start)?;
         }
-        if let Some(state) = Checkpoint::read(self.backend, self.dir)? {
+        if let Some(state) = LogState::read(self.backend, self.dir)? {
             self.backend.names().replace(&self.path(STATE), &state.changed_to(start))?;
         }
         Ok(())

@@ -123,7 +123,7 @@ impl Loading<'_> {
             };
             // Without any `.log` file, no segment is the active one.
             let is_sealed = last.is_none_or(|last| base < last);
-            let is_needed = if self.log.keeps_evidence {
+            let is_needed = if self.log.recorder.has_own_evidence() {
                 let next = log_sizes.range(base.next()..).next();
                 // If this index has a removed namesake, the removed files are those of an earlier segment.
                 let is_removed = removed_bases.contains(&base) && !removed.contains(&(base, index.kind));
