@@ -17,7 +17,7 @@ use kseg_log::{LogConfig, LogDir, LogDirOptions};
 use kseg_repair::internal::unattended::{Accept, open_store, repair_store_into};
 
 use crate::handles::store::Shared;
-use crate::open::{import, losses, recovery};
+use crate::open::{import, recovery};
 use crate::space::removals::DirScheduler;
 use crate::space::reserve::{Reserve, ReserveBackend};
 use crate::sync::Mutex;
@@ -26,7 +26,7 @@ use crate::topics::config::{base_config, millis};
 use crate::topics::positions::{Overflow, Positions, Replay};
 use crate::topics::repair::describe;
 use crate::upkeep::maintenance::Maintenance;
-use crate::write::queue::{Limits, OnDamage};
+use crate::write::queue::Limits;
 use crate::{ArchiveHook, Backend, Error, ErrorKind, ReadOnlyStore, Result, Store, backup};
 
 /// The facts about a directory that decide whether a failed open is followed by a repair.
@@ -46,8 +46,6 @@ pub struct StoreBuilder {
     limits: Limits,
     maintenance_interval: Duration,
     recovery_bytes: u64,
-    truncate_corrupt: bool,
-    self_repair: bool,
     create: bool,
     archive: Option<Arc<dyn ArchiveHook>>,
 }
@@ -73,8 +71,6 @@ impl Default for StoreBuilder {
             limits: Limits::default(),
             maintenance_interval: Duration::from_secs(10),
             recovery_bytes: 256 << 20,
-            truncate_corrupt: false,
-            self_repair: false,
             create: true,
             archive: None,
         }
@@ -186,24 +182,10 @@ impl StoreBuilder {
         self
     }
 
-    /// Accepts the loss of durable records. Default: `false`.
-    ///
-    /// Recovery then truncates a partition at a corrupt record, and moves all later records to `.cut` files. After that or
-    /// a lost file, the partition is repaired as by `kseg repair`, which reads all of it. Known offsets are not used again. By
-    /// default, a corrupt record makes opening fail, and a lost file makes its topic unavailable.
-    /// An incomplete write from a crash is always truncated. If the disk has no room for a repair or the `.cut` file,
-    /// the partition opens with its [damage](crate::PartitionStats::damaged) in place.
-    ///
-    /// It also skips the damaged parts of the journal. Intact journalled records keep their offsets.
-    pub fn truncate_corrupt(mut self, allow: bool) -> Self {
-        self.truncate_corrupt = allow;
-        self
-    }
-
     /// Repairs damage as `kseg repair --write` would, for a store that has no operator. Default: `false`.
     ///
-    /// Only the damaged batches are lost, and their offsets are not used again. [`Store::losses`] lists them. The option
-    /// takes precedence over [`truncate_corrupt`](Self::truncate_corrupt).
+    /// Only the damaged batches are lost, and their offsets are not used again. [`Store::losses`] lists them. Without the option, a
+    /// corrupt record makes opening fail, and a lost file makes its topic unavailable. An incomplete write from a crash is always truncated.
     ///
     /// | Damage is found by | Response |
     /// |---|---|
@@ -217,7 +199,7 @@ impl StoreBuilder {
     ///
     /// Lost saves of positions are restored from a second copy. [`Store::recovery`] names each consumer that may have moved back.
     pub fn self_repair(mut self, repair: bool) -> Self {
-        self.self_repair = repair;
+        self.limits.self_repair = repair;
         self
     }
 
@@ -265,11 +247,12 @@ impl StoreBuilder {
         let path = &absolute(path.as_ref())?;
         let mut found = Findings::default();
         let loss = match self.clone().open_once(path, Purpose::Serve, &mut found) {
-            Err(error) if self.truncate_corrupt && losses::is_loss(&error) => error,
-            Err(error) if (found.is_live_copy || self.self_repair) && error.kind() == ErrorKind::Corrupt => {
+            Err(error)
+                if (found.is_live_copy || self.limits.self_repair) && error.kind() == ErrorKind::Corrupt =>
+            {
                 error
             }
-            Err(error) if self.self_repair && found.lacks_topics_file => error,
+            Err(error) if self.limits.self_repair && found.lacks_topics_file => error,
             opened => return opened,
         };
 
@@ -286,11 +269,7 @@ impl StoreBuilder {
         let backend = Arc::new(ReserveBackend::new(&Reserve::find(Arc::clone(&backend), backend, path)));
 
         let mut steps = Vec::new();
-        let accept = match (self.self_repair, self.truncate_corrupt) {
-            (true, _) => Accept::Unattended,
-            (false, true) => Accept::All,
-            (false, false) => Accept::NewestOnly,
-        };
+        let accept = if self.limits.self_repair { Accept::Unattended } else { Accept::NewestOnly };
         let repaired = repair_store_into(backend, path, accept, &mut steps).map_err(Error::from);
 
         let mut warnings = vec![cause];
@@ -305,7 +284,7 @@ impl StoreBuilder {
         let mut store = match repaired {
             Ok(()) => self.open_for(path, Purpose::Serve)?,
             // A repair must write all journalled records. An open can leave them in the journal.
-            Err(shortage) if self.self_repair && shortage.is_disk_full() => {
+            Err(shortage) if self.limits.self_repair && shortage.is_disk_full() => {
                 let mut found = Findings::default();
                 self.open_once(path, Purpose::Serve, &mut found).map_err(|error| {
                     tracing::warn!(dir = %path.display(), %error, "cannot open the partly repaired store");
@@ -347,12 +326,6 @@ impl StoreBuilder {
                 return Err(Error::invalid(format!("{name} must be greater than zero")));
             }
         }
-        let on_damage = match (self.self_repair, self.truncate_corrupt) {
-            (true, _) => OnDamage::Repair,
-            (false, true) => OnDamage::Truncate,
-            (false, false) => OnDamage::Report,
-        };
-        let truncates = on_damage == OnDamage::Truncate;
 
         let backend = self.open_backend(|spec| {
             // The probe writes a temporary file, so it must not run in a directory that is refused.
@@ -378,8 +351,9 @@ impl StoreBuilder {
             ..LogDirOptions::new(backend.clone())
         };
         let (timer, scheduler) = (start_scheduler()?, backup::Standby::new(start_scheduler()?));
-        let repair_backend = self.self_repair.then(|| Arc::new(ReserveBackend::buffered(&reserve)) as _);
-        let dir = open_store(path, options, truncates, repair_backend).map_err(|error| match error {
+        let repair_backend =
+            self.limits.self_repair.then(|| Arc::new(ReserveBackend::buffered(&reserve)) as _);
+        let dir = open_store(path, options, repair_backend).map_err(|error| match error {
             kseg_log::Error::Topics { .. } => explain(&*backend, path, error.into()),
             other => other.into(),
         })?;
@@ -395,7 +369,7 @@ impl StoreBuilder {
             backend.clone(),
             reserve,
             timer,
-            Limits { on_damage, ..self.limits },
+            self.limits,
             archive.clone().map(|archive| archive as _),
         ));
         let positions = Positions::new(overflow.clone(), Replay::read_queue);
@@ -407,7 +381,7 @@ impl StoreBuilder {
             overflow,
             closed: Mutex::new(None),
         });
-        let repairs_losses = truncates || (found.is_live_copy && purpose == Purpose::Serve);
+        let repairs_losses = found.is_live_copy && purpose == Purpose::Serve;
         let recovery = Arc::new(recovery::recover(&shared, &*backend, &entries, repairs_losses)?);
         shared.catalog.dir.note_identity()?;
         if purpose == Purpose::Import {

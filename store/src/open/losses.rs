@@ -23,7 +23,7 @@ use kseg_log::internal::store::ClosedLog;
 
 use crate::topics::catalog::Catalog;
 use crate::topics::dormant::Dormant;
-use crate::{Error, Result, TopicConfig};
+use crate::{Result, TopicConfig};
 
 /// Makes the `failed` topics unavailable, each with its cause. Each use of such a topic tries to open it again.
 pub(super) fn set_aside(catalog: &Catalog, failed: Vec<(String, String)>) -> Result<()> {
@@ -48,13 +48,4 @@ pub(super) fn set_aside(catalog: &Catalog, failed: Vec<(String, String)>) -> Res
         catalog.topics.lock().failed.insert(name, cause);
     }
     Ok(())
-}
-
-/// Returns whether `error` includes a loss that the manifest has revealed.
-pub(super) fn is_loss(error: &Error) -> bool {
-    match error {
-        Error::Multiple(errors) => errors.iter().any(is_loss),
-        Error::Storage(source) => matches!(source.downcast_ref(), Some(kseg_log::Error::Lost { .. })),
-        _ => false,
-    }
 }

@@ -19,7 +19,6 @@ use crate::topics::config::are_lost;
 use crate::topics::dormant::{Dormant, MANAGED_AT_ONCE_MAX};
 use crate::topics::positions::TOPIC;
 use crate::topics::retention::is_managed;
-use crate::write::queue::OnDamage;
 use crate::{Backend, Error, RecoveryReport, Result};
 
 /// Loads the topics. Those that are unwritable or lack space become unavailable. So do those with lost files, unless the caller
@@ -87,7 +86,7 @@ pub(crate) fn recover(
         }
     }
 
-    let repairs_itself = store.catalog.limits.on_damage == OnDamage::Repair;
+    let repairs_itself = store.catalog.limits.self_repair;
     let spares_others = |(partition, error): &(TopicPartition, kseg_log::Error)| match error {
         // The topic's first use continues the repair.
         _ if repairs_itself && damaged.contains(partition) => match ErrorClass::of(error) {

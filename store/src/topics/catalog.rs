@@ -31,7 +31,7 @@ use crate::topics::dormant::{Dormant, Untouched};
 use crate::topics::partitioner::Partitioner;
 use crate::topics::retention::segment_size_for_retention;
 use crate::topics::slot::PartitionSlot;
-use crate::write::queue::{Committer, Limits, OnDamage, Queue};
+use crate::write::queue::{Committer, Limits, Queue};
 use crate::{Backend, Durability, Error, Result, TopicConfig};
 
 /// The problem with a folder such as `orders-20250101`, after the place.
@@ -186,9 +186,7 @@ impl Catalog {
     /// Opens a topic that is dormant, or whose creation has failed halfway.
     pub(super) fn load_dormant(&self, name: &str, entry: &TopicEntry) -> Result<Arc<TopicState>> {
         let topics = self.topics.lock();
-        // A caller that has asked to accept losses expects them to be found.
-        let checks_all = self.limits.on_damage == OnDamage::Truncate;
-        let intact = topics.dormant.get(name).filter(|topic| !topic.failed_in_recovery && !checks_all);
+        let intact = topics.dormant.get(name).filter(|topic| !topic.failed_in_recovery);
         let later_logs = intact.into_iter().flat_map(|topic| (0..).zip(&topic.logs).skip(1));
         let untouched = later_logs.map(|(index, log)| (TopicPartition::new(name, index), *log)).collect();
         drop(topics);

@@ -18,7 +18,6 @@ use kseg_log::diagnostics::LoadReport;
 use kseg_log::internal::store::{ClosedLog, StoreLog};
 
 use crate::topics::catalog::{Catalog, Topics};
-use crate::write::queue::OnDamage;
 use crate::{Error, ErrorKind, Result};
 
 /// The size of a store, in partitions, up to which the topics with retention or compaction are opened at once. A program that
@@ -142,7 +141,7 @@ impl Catalog {
         let opened = match self.dir.get(partition) {
             Err(error) => self.repair_and_open(partition, error, &mut warnings).map(Some),
             // The manifest knows of no records in it. Recovery would have created the folder too.
-            Ok(None) if failed_in_recovery || self.limits.on_damage == OnDamage::Repair => {
+            Ok(None) if failed_in_recovery || self.limits.self_repair => {
                 self.dir.get_or_create(partition).map(Some)
             }
             opened => opened,
@@ -154,8 +153,7 @@ impl Catalog {
             return Err(Error::with_kind(ErrorKind::Corrupt, what));
         };
         // This is the recovery that the open has postponed. By default, it truncates only what the crash explains.
-        let may_be_torn =
-            failed_in_recovery && !self.dir.was_clean() && self.limits.on_damage == OnDamage::Report;
+        let may_be_torn = failed_in_recovery && !self.dir.was_clean() && !self.limits.self_repair;
         let harmless = harmless_warnings(log.load_report(), may_be_torn);
         let report = log.load_report().to_string();
         let lines = report.lines().filter(|line| !harmless.contains(line));
@@ -165,7 +163,7 @@ impl Catalog {
 
     /// In a store that repairs itself, a repair is no error. `Store::losses` has its cost.
     fn report_repairs(&self, warnings: Vec<String>) {
-        if self.limits.on_damage != OnDamage::Repair {
+        if !self.limits.self_repair {
             warnings
                 .iter()
                 .for_each(|warning| self.errors.push(Error::with_kind(ErrorKind::Corrupt, warning)));

@@ -12,7 +12,6 @@ use super::catalog::Catalog;
 use super::positions::Snapshot;
 use crate::Error;
 use crate::space::reserve::{Permit, ReserveBackend};
-use crate::write::queue::OnDamage;
 
 impl Catalog {
     /// Repairs a partition that has failed to open with `error`, as far as the store's options allow, and opens it.
@@ -29,7 +28,7 @@ impl Catalog {
         }
 
         let repair = |extent| self.repair_files(partition, extent);
-        let is_strict = self.limits.on_damage == OnDamage::Report;
+        let is_strict = !self.limits.self_repair;
         if is_strict && !self.has_current_copy(partition) {
             return match repair(Extent::Deleted) {
                 Ok(steps) if !steps.is_empty() => self.dir.get_or_create(partition),
@@ -88,7 +87,7 @@ impl Catalog {
 
     /// Keeps the `.cut` files of a store that repairs itself within their limit. Returns a warning for each that it removes.
     pub(crate) fn limit_saved_files(&self) -> Vec<String> {
-        if self.limits.on_damage != OnDamage::Repair {
+        if !self.limits.self_repair {
             return Vec::new();
         }
 

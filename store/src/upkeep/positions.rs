@@ -25,7 +25,7 @@ use crate::topics::positions::snapshot::end_offset;
 use crate::topics::positions::{
     Doubts, Positions, ReadTopic, Replay, Snapshot, TOPIC, ensure_queue, first_queue, wait_for_all,
 };
-use crate::write::queue::{OnDamage, Queue};
+use crate::write::queue::Queue;
 use crate::{Error, ErrorKind, Result};
 
 /// The number of positions that are saved again in one commit.
@@ -90,8 +90,7 @@ impl Positions {
         let mut warnings = Vec::new();
         if let Some(damage) = damage {
             // Only a repair or the store's options may accept a loss.
-            if catalog.limits.on_damage != OnDamage::Repair && (lacks_names || !replayed.uncertain.is_empty())
-            {
+            if !catalog.limits.self_repair && (lacks_names || !replayed.uncertain.is_empty()) {
                 return Err(damage);
             }
             warnings

@@ -77,17 +77,8 @@ pub(crate) struct Limits {
     pub(crate) journal_bytes: u64,
     /// The memory for records that are in the journal and not yet in their segments.
     pub(crate) tail_bytes: usize,
-    pub(crate) on_damage: OnDamage,
-}
-
-/// The response to damaged or missing records.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OnDamage {
-    Report,
-    /// See [`truncate_corrupt`](crate::StoreBuilder::truncate_corrupt).
-    Truncate,
     /// See [`self_repair`](crate::StoreBuilder::self_repair).
-    Repair,
+    pub(crate) self_repair: bool,
 }
 
 impl Default for Limits {
@@ -98,7 +89,7 @@ impl Default for Limits {
             queue_bytes: 1 << 20,
             journal_bytes: 128 << 20,
             tail_bytes: 32 << 20,
-            on_damage: OnDamage::Report,
+            self_repair: false,
         }
     }
 }
@@ -352,7 +343,7 @@ impl Queue {
     }
 
     pub(crate) fn repairs_itself(&self) -> bool {
-        self.limits.on_damage == OnDamage::Repair
+        self.limits.self_repair
     }
 
     pub(crate) fn timer(&self) -> &Arc<dyn Scheduler> {

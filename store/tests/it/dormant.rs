@@ -325,20 +325,6 @@ fn a_short_program_applies_retention_to_a_used_topic_or_a_small_store() {
 }
 
 #[test]
-fn truncate_corrupt_checks_all_partitions_of_a_used_topic() {
-    let disk = closed_wide(70, TopicConfig::new(), 0);
-    disk.names().remove("/data/wide-3/00000000000000000000.log".as_ref()).unwrap();
-
-    let store = builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap();
-    store.topic("wide").unwrap();
-    assert!(format!("{:?}", store.take_background_errors()).contains("wide-3"));
-    store.close().unwrap();
-
-    let store = open(disk);
-    assert_eq!((offsets(&wide(&store, 3)), wide(&store, 3).end_offset()), (vec![], 2));
-}
-
-#[test]
 fn the_first_use_of_a_partition_does_not_wait_for_a_new_topic() {
     let (entered, has_entered) = std::sync::mpsc::channel();
     let gate = Arc::new(parking_lot::Mutex::new(()));

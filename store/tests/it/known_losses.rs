@@ -108,9 +108,7 @@ fn assert_refused_until_accepted(disk: &Arc<PowerLoss>, kept: u64) {
     let copy = || Arc::new(disk.after(Loss::Nothing));
     let repaired = copy();
     repair_store(repaired.clone(), root, false).unwrap();
-    for options in
-        [builder(repaired), builder(copy()).self_repair(true), builder(copy()).truncate_corrupt(true)]
-    {
+    for options in [builder(repaired), builder(copy()).self_repair(true)] {
         let store = options.open(root).unwrap();
         assert_eq!(offsets(&events(&store)), Vec::from_iter(0..kept));
     }

@@ -119,7 +119,7 @@ fn an_accepted_loss_reuses_no_offset_and_spares_the_backup() {
             let disk = closed();
             disk.names().rename(lost.as_ref(), "/aside".as_ref()).unwrap();
 
-            let store = builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap();
+            let store = builder(disk.clone()).self_repair(true).open("/data").unwrap();
             assert!(store.recovery().to_string().contains("lost offsets 0 to"), "{}", store.recovery());
             assert_eq!(offsets(&store), kept);
             append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
@@ -206,7 +206,7 @@ fn a_lost_journal_is_reported_until_it_is_accepted() {
             assert!(!is_healthy(&disk));
         }
 
-        builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap().close().unwrap();
+        builder(disk.clone()).self_repair(true).open("/data").unwrap().close().unwrap();
         let store = reopen(&disk);
         assert_eq!(offsets(&store), [0, 1, 2]);
         append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
@@ -222,7 +222,7 @@ fn a_backup_keeps_the_records_of_a_lost_journal() {
             disk.names().remove(file.as_ref()).unwrap();
         }
 
-        let store = builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap();
+        let store = builder(disk.clone()).self_repair(true).open("/data").unwrap();
         append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
 
         assert_eq!(store.backup("/backup").unwrap_err().kind(), ErrorKind::InvalidInput);
@@ -342,7 +342,6 @@ fn a_newer_format_version_is_refused_without_a_change() {
         let before = listing();
 
         for error in [
-            builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap_err().to_string(),
             builder(disk.clone()).self_repair(true).open("/data").unwrap_err().to_string(),
             builder(disk.clone()).open_read_only("/data").unwrap_err().to_string(),
             LogDir::open_replica("/data", LogDirOptions::new(disk.clone())).unwrap_err().to_string(),
@@ -372,7 +371,7 @@ fn journalled_records_survive_the_replacement_of_their_folder() {
         let error = reopen(&disk).topic("t").unwrap_err();
         assert!(error.to_string().contains("offsets 3 to 3 are lost"), "{error}");
 
-        let store = builder(disk).truncate_corrupt(true).open("/data").unwrap();
+        let store = builder(disk).self_repair(true).open("/data").unwrap();
         append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
     });
 }
@@ -414,7 +413,7 @@ fn a_backup_continues_once_an_accepted_loss_is_undone() {
     with_fixed_schedule(|| {
         let disk = closed();
         disk.names().rename(FIRST.as_ref(), "/aside".as_ref()).unwrap();
-        builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap().close().unwrap();
+        builder(disk.clone()).self_repair(true).open("/data").unwrap().close().unwrap();
         disk.names().rename("/aside".as_ref(), FIRST.as_ref()).unwrap();
 
         reopen(&disk).backup("/backup").unwrap();

@@ -59,7 +59,7 @@ fn a_copy_with_an_unwritten_tail_opens_once_the_loss_is_accepted() {
         let error = open(&copy).unwrap_err().to_string();
         assert!(error.contains("offsets 8 to 9 are lost"), "{written} of {len}: {error}");
 
-        let store = Store::builder().custom_backend(copy).truncate_corrupt(true).open("/store").unwrap();
+        let store = Store::builder().custom_backend(copy).self_repair(true).open("/store").unwrap();
         let partition = store.topic("t").unwrap().partition(0).unwrap();
         assert_eq!((partition.read_all().unwrap().count(), partition.end_offset()), (8, 10));
     }

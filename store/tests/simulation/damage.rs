@@ -4,7 +4,6 @@
 //!
 //! - A bit of a segment: Its batch.
 //! - A shortened, zeroed or removed segment: Its batches from there on, and those that the running process still appends to it.
-//! - Either of these, with `truncate_corrupt`: Also the later records of the partition.
 //! - A bit of the journal: The records, positions and deletions of its frame.
 //! - A shortened, zeroed or removed journal file: Its frames from there on, and the later commits of the running process.
 //! - Both journal files of a crashed store, alone or with the manifest or its seal: All frames.
@@ -39,8 +38,6 @@ pub(crate) struct Damage {
     pub(crate) extents: Vec<Extent>,
     /// When the last process ended that could write to the damaged file unawares. Later records are safe.
     pub(crate) until: Tick,
-    /// When `truncate_corrupt` last allowed a recovery to drop the records after the damage.
-    pub(crate) truncated_at: Tick,
     /// Whether a process was running.
     pub(crate) is_live: bool,
     /// Whether the file is the last segment with records, whose end each open checks.
@@ -107,7 +104,6 @@ impl Damage {
             harm: Harm::FlipBit { at, bit: 0 },
             extents: Vec::new(),
             until: Tick::MAX,
-            truncated_at: 0,
             is_live: true,
             is_at_end: true,
             must_be_refused: false,
@@ -215,7 +211,6 @@ impl Run {
             harm,
             extents,
             until,
-            truncated_at: 0,
             is_live,
             is_at_end: later.iter().all(|(_, len)| *len == 0),
             must_be_refused: false,
@@ -260,7 +255,6 @@ impl Run {
                 harm: Harm::Remove,
                 extents,
                 until,
-                truncated_at: 0,
                 is_live: false,
                 is_at_end: true,
                 must_be_refused: is_claimed && is_removed && is_needed,

@@ -121,17 +121,14 @@ impl Driver {
         let (run, rng) = (&self.run, &mut self.rng);
         let was_closed = std::mem::take(&mut self.is_closed);
         let journal_size = rng.pick(&run.config.journal_sizes);
-        let truncates = run.config.operator == Operator::Truncates;
         let repairs_itself = run.config.operator == Operator::Absent;
         run.oracle.get().repairs_itself = repairs_itself;
-        run.oracle.get().truncates = truncates;
-        run.oracle.get().may_accept_losses |= repairs_itself || truncates;
+        run.oracle.get().may_accept_losses |= repairs_itself;
         run.note(format_args!("open with a journal of {journal_size} bytes"));
 
         let options = Store::builder()
             .custom_backend(run.start_writer())
             .maintenance_interval(run.config.maintenance_interval)
-            .truncate_corrupt(truncates)
             .self_repair(repairs_itself)
             .journal_size(journal_size)
             .recovery_size(rng.pick(&[0, 64 << 10, 4 << 20, 256 << 20]))
@@ -141,10 +138,6 @@ impl Driver {
         let opened = if rng.bool() { options.open(ROOT) } else { block_on(options.open_async(ROOT)) };
 
         run.host.get().writer.is_recovering = false;
-        if truncates {
-            let now = run.oracle.get().tick();
-            run.oracle.get().damage.iter_mut().for_each(|damage| damage.truncated_at = now);
-        }
         if run.is_damaged() && (opened.is_err() || run.is_dead()) {
             run.reach(RarePath::FailedOpenAfterDamage);
         }

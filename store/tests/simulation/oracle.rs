@@ -56,8 +56,6 @@ pub(crate) struct Oracle {
     pub(crate) healthy_since: Tick,
     /// Whether the store repairs itself, and must therefore list each lost offset.
     pub(crate) repairs_itself: bool,
-    /// Whether the store has `truncate_corrupt`.
-    pub(crate) truncates: bool,
     /// Whether an option, or a repair since the store was last healthy, has allowed it to accept a loss.
     pub(crate) may_accept_losses: bool,
     /// The store's typed reports.

@@ -79,8 +79,6 @@ pub(crate) struct Config {
 pub(crate) enum Operator {
     /// A person closes the store and runs `kseg repair --write`.
     Repairs,
-    /// The program always opens the store with `truncate_corrupt`, and a person repairs the rest.
-    Truncates,
     /// The program always opens the store with `self_repair`, and can only restart.
     Absent,
 }
@@ -247,7 +245,7 @@ impl Config {
             cancels: rng.one_in(4),
             stalls: rng.one_in(3),
             has_short_runs: rng.one_in(16),
-            operator: rng.pick(&[Operator::Repairs, Operator::Truncates, Operator::Absent]),
+            operator: rng.pick(&[Operator::Repairs, Operator::Repairs, Operator::Absent]),
             is_in_image: rng.one_in(4),
         }
     }

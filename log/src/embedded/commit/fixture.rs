@@ -52,9 +52,8 @@ impl Fixture {
         let timer = ManualScheduler::new(clock.clone());
         let options =
             LogDirOptions { clock, scheduler: timer.clone(), ..LogDirOptions::new(metered.clone()) };
-        let dir =
-            StoreDir::open("/d".as_ref(), LogDirOptions { journal_bytes: Some(128 << 20), ..options }, false)
-                .unwrap();
+        let dir = StoreDir::open("/d".as_ref(), LogDirOptions { journal_bytes: Some(128 << 20), ..options })
+            .unwrap();
         dir.limit_tails(32 << 20, 64 << 10);
         Fixture { disk, faulty, metered, timer, dir, logs: Vec::new() }
     }

@@ -24,7 +24,6 @@ use crate::kafka::dir::open::Opening;
 use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
-use crate::kafka::dir_shared::policy::OnGap;
 use crate::kafka::dir_shared::settings::DirSettings;
 use crate::own_files::STATE;
 use crate::own_files::{MANIFEST, TOPICS};
@@ -37,16 +36,11 @@ impl LogDir {
     pub(crate) fn open_for_store(
         path: &Path,
         mut options: LogDirOptions,
-        accept_loss: bool,
         repairer: Option<&'static dyn Repairer>,
         repair_backend: Option<&Arc<dyn Backend>>,
     ) -> Result<LogDir> {
         let mut opening = Opening::new(Mode::Store, &mut options);
         opening.recovery.repairer = repairer;
-        if accept_loss {
-            opening.recovery.protect_durable = false;
-            opening.recovery.on_gap = OnGap::Fill;
-        }
         let locked = LogDir::prepare_with(path, options, opening, dir_lock::lock)?;
 
         let repair =

@@ -218,20 +218,11 @@ impl DirInner {
             return Ok(Vec::new());
         }
 
-        let deferred = &BTreeSet::new();
         let selected = self.shared.settings.recovery_mode();
-        let on_gap = if repair.is_some() { OnGap::Fill } else { selected.on_gap };
-        let mode = RecoveryMode { on_gap, ..selected };
-
-        let mut on_damage = OnDamage::Refuse;
-        if let Some(repair) = repair {
-            on_damage = OnDamage::Repair(repair);
-        } else if on_gap == OnGap::Fill {
-            let summary = Summary::scan(backend, &self.path)?;
-            if summary.has_inner_damage() || !summary.lost_folders(backend, &self.path).is_empty() {
-                on_damage = OnDamage::Skip { deferred };
-            }
-        }
+        let (on_damage, mode) = match repair {
+            Some(repair) => (OnDamage::Repair(repair), RecoveryMode { on_gap: OnGap::Fill, ..selected }),
+            None => (OnDamage::Refuse, selected),
+        };
 
         let Losses { warnings, .. } = self.apply_journal(on_damage, mode)?;
         for warning in &warnings {

@@ -29,10 +29,8 @@ impl std::ops::Deref for StoreDir {
 
 impl StoreDir {
     /// Opens a store's directory, whose logs are opened on demand and whose commits make records visible.
-    ///
-    /// With `accept_loss`, it truncates at damage, and replays a damaged journal and the records after a gap as a repair does.
-    pub fn open(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<StoreDir> {
-        LogDir::open_for_store(path, options, accept_loss, None, None).map(StoreDir)
+    pub fn open(path: &Path, options: LogDirOptions) -> Result<StoreDir> {
+        LogDir::open_for_store(path, options, None, None).map(StoreDir)
     }
 
     /// Works like [`open`](Self::open), with the analyses of `repairer`. With a `repair_backend`, which uses buffered I/O, a replay
@@ -40,11 +38,10 @@ impl StoreDir {
     pub fn open_repairing(
         path: &Path,
         options: LogDirOptions,
-        accept_loss: bool,
         repairer: &'static dyn Repairer,
         repair_backend: Option<&Arc<dyn Backend>>,
     ) -> Result<StoreDir> {
-        LogDir::open_for_store(path, options, accept_loss, Some(repairer), repair_backend).map(StoreDir)
+        LogDir::open_for_store(path, options, Some(repairer), repair_backend).map(StoreDir)
     }
 
     /// Works like [`LogDirOptions::recovery_bytes`] from now on. Call it after the logs are loaded.

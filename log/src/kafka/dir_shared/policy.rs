@@ -6,7 +6,6 @@
 //! | `Log::open_replica` | No | No | The records wait |
 //! | `LogDir::open_replica` | With `protect_durable_records` | With `sync_before_roll` or `journal_bytes` | The records wait |
 //! | A store with `self_repair` | Yes | Yes | The partition fails to open, and the store's repair then fills the gap |
-//! | A store with only `truncate_corrupt` | No | Yes | Filled |
 //! | The replay of a journal | Yes | Yes | Follows the directory's mode. With `self_repair` on a full disk, the gap is filled |
 //! | The replay in `kseg repair` | Yes | Yes | Filled. With `--truncate`, the records go to a `.cut` file |
 //!

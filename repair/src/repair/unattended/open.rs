@@ -22,10 +22,9 @@ use crate::repair::overlap;
 pub fn open_store(
     path: &Path,
     options: LogDirOptions,
-    accept_loss: bool,
     repair_backend: Option<Arc<dyn Backend>>,
 ) -> Result<StoreDir> {
-    StoreDir::open_repairing(path, options, accept_loss, &Surveyor, repair_backend.as_ref())
+    StoreDir::open_repairing(path, options, &Surveyor, repair_backend.as_ref())
 }
 
 #[derive(Debug)]

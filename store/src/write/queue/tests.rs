@@ -24,7 +24,7 @@ const LIMITS: Limits = Limits {
     queue_bytes: 160_000,
     journal_bytes: 64 << 20,
     tail_bytes: 32 << 20,
-    on_damage: super::OnDamage::Report,
+    self_repair: false,
 };
 
 struct Fixture {
@@ -44,7 +44,7 @@ impl Fixture {
         let options = LogDirOptions { scheduler: timer.clone(), ..LogDirOptions::new(faulty.clone()) };
 
         let options = LogDirOptions { journal_bytes: Some(LIMITS.journal_bytes), ..options };
-        let dir = Arc::new(StoreDir::open("/d".as_ref(), options, false).unwrap());
+        let dir = Arc::new(StoreDir::open("/d".as_ref(), options).unwrap());
         dir.limit_tails(LIMITS.tail_bytes, LIMITS.batch_bytes);
         dir.create_topic("t", 3, []).unwrap();
 

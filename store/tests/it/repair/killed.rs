@@ -294,15 +294,14 @@ fn repair_loses_only_the_damaged_frame() {
 }
 
 #[test]
-fn truncate_corrupt_skips_a_destroyed_frame() {
+fn self_repair_skips_a_destroyed_frame() {
     with_fixed_schedule(|| {
         let killed = Killed::after(&[Journalled; 3]);
         killed.edit(JOURNAL, |bytes| bytes[2 * FRAME..3 * FRAME].fill(0));
         let damaged = killed.read(JOURNAL);
         killed.open().unwrap_err();
 
-        let (store, partition) =
-            killed.open_with(builder(killed.disk.clone()).truncate_corrupt(true)).unwrap();
+        let (store, partition) = killed.open_with(builder(killed.disk.clone()).self_repair(true)).unwrap();
         let report = store.recovery().to_string();
         assert!(
             report.contains("damaged at position 8192") && report.contains("1 to 1 are lost"),
@@ -324,7 +323,7 @@ fn an_open_that_accepts_a_damaged_last_frame_reports_and_saves_it() {
             let damaged = killed.read(JOURNAL);
 
             killed.open().unwrap_err();
-            let accepting = builder(killed.disk.clone()).truncate_corrupt(true);
+            let accepting = builder(killed.disk.clone()).self_repair(true);
             let (store, partition) = killed.open_with(accepting).unwrap();
             let [frame, offsets] = &store.recovery().warnings[..] else { panic!("{}", store.recovery()) };
             assert_eq!(offsets, "t-0: the records at offsets 2 to 2 are lost");
@@ -343,8 +342,7 @@ fn an_open_reuses_no_offset_of_a_last_frame_that_it_cannot_decode() {
         killed.edit(JOURNAL, |bytes| bytes[3 * FRAME + 40..][..80].fill(0xff));
 
         killed.open().unwrap_err();
-        let (store, partition) =
-            killed.open_with(builder(killed.disk.clone()).truncate_corrupt(true)).unwrap();
+        let (store, partition) = killed.open_with(builder(killed.disk.clone()).self_repair(true)).unwrap();
         assert!(store.recovery().to_string().contains("offsets 2 to 2 are lost"), "{}", store.recovery());
         assert_eq!(killed.missing(&partition), [2]);
     });

@@ -52,7 +52,7 @@ fn a_consumer_that_stops_at_damage_leaves_a_store_that_opens() {
 
 #[test]
 fn damage_to_deleted_records_matters_to_no_call() {
-    for (position, truncates) in [(8, false), (MAGIC, true), (VALUE, false), (VALUE, true)] {
+    for (position, repairs) in [(8, false), (MAGIC, true), (VALUE, false), (VALUE, true)] {
         let disk = closed_store(TopicConfig::new(), |_| {});
         let store = open(&disk);
         store.backup("/old").unwrap();
@@ -66,7 +66,7 @@ fn damage_to_deleted_records_matters_to_no_call() {
             let outside = builder(disk.clone()).open_read_only(ROOT).unwrap().topic("jobs").unwrap();
             assert_eq!(outside.partition(0).unwrap().read_all().unwrap().map(Result::unwrap).count(), 33);
 
-            let store = builder(disk).truncate_corrupt(truncates).open(ROOT).unwrap();
+            let store = builder(disk).self_repair(repairs).open(ROOT).unwrap();
             let jobs = first(&store, "jobs");
             assert_eq!(jobs.read_since(UNIX_EPOCH).unwrap().next_offset(), 7);
             assert_eq!(offsets(&jobs), all_but(0..7));
@@ -112,17 +112,6 @@ fn a_damaged_timestamp_does_not_hold_back_retention() {
     store.topic_with("jobs", TopicConfig::new().retention(Duration::ZERO)).unwrap();
     store.run_maintenance().unwrap();
     assert!(first(&store, "jobs").start_offset() > 3);
-}
-
-#[test]
-fn truncate_corrupt_accepts_a_loss_in_a_topic_that_opens_on_first_use() {
-    let disk = closed_store(rolling(), widen);
-    let lost = remove_segment(&disk, 1);
-
-    let store = builder(disk).truncate_corrupt(true).open(ROOT).unwrap();
-    assert_eq!(offsets(&first(&store, "jobs")), all_but(lost.clone()));
-    assert_eq!(lost_offsets(&store), Vec::from_iter(lost));
-    assert_eq!(append(&first(&store, "jobs"), 1), 40);
 }
 
 #[test]

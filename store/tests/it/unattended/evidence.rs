@@ -46,7 +46,7 @@ fn a_recovery_that_fails_on_a_full_disk_hides_no_loss() {
 
             // The second open finds no seal, and empties the manifest.
             for _ in 0..2 {
-                drop(builder(full.clone()).truncate_corrupt(true).open(ROOT));
+                drop(builder(full.clone()).self_repair(true).open(ROOT));
                 disk.names().remove("/data/kseg-topics.changes".as_ref()).unwrap();
             }
 

@@ -212,22 +212,20 @@ fn the_store_works_after_any_file_is_emptied_zeroed_or_removed() {
 }
 
 #[test]
-fn both_options_finish_a_repair_that_a_power_loss_has_interrupted() {
+fn an_open_finishes_a_repair_that_a_power_loss_has_interrupted() {
     let base = closed_store(rolling(), |_| {});
     let lost = remove_segment(&base, 1);
 
-    for repairs in [false, true] {
-        let open = |disk| builder(disk).truncate_corrupt(!repairs).self_repair(repairs).open(ROOT);
-        sweep_copies(&base, 10, |disk, call| {
-            disk.cut_at(disk.calls() + call);
-            drop(open(disk.clone()));
+    let open = |disk| builder(disk).self_repair(true).open(ROOT);
+    sweep_copies(&base, 10, |disk, call| {
+        disk.cut_at(disk.calls() + call);
+        drop(open(disk.clone()));
 
-            let store = open(Arc::new(disk.after(Loss::Random(call)))).unwrap();
-            assert_eq!(offsets(&first(&store, "jobs")), all_but(lost.clone()));
-            assert_eq!(lost_offsets(&store), Vec::from_iter(lost.clone()));
-            disk.is_off()
-        });
-    }
+        let store = open(Arc::new(disk.after(Loss::Random(call)))).unwrap();
+        assert_eq!(offsets(&first(&store, "jobs")), all_but(lost.clone()));
+        assert_eq!(lost_offsets(&store), Vec::from_iter(lost.clone()));
+        disk.is_off()
+    });
 }
 
 #[test]

@@ -35,10 +35,7 @@ impl Oracle {
                 }
 
                 let is_inside = written < damage.until && offsets.start < end;
-                let is_truncated = written < damage.truncated_at && damage.target == Target::Segment;
-                start < end
-                    && offsets.end > start
-                    && (is_inside || (is_truncated && !self.is_harmless(damage)))
+                start < end && offsets.end > start && is_inside
             })
         })
     }
@@ -227,7 +224,7 @@ impl Oracle {
     pub(crate) fn forget_damage(&mut self) {
         self.healthy_since = self.tick();
         self.damage.clear();
-        self.may_accept_losses = self.repairs_itself || self.truncates;
+        self.may_accept_losses = self.repairs_itself;
         self.old_position_losses.append(&mut self.position_losses);
     }
 }
