@@ -258,8 +258,8 @@ impl Drop for LogDir {
 }
 
 impl DirInner {
-    /// Returns whether the directory is a store's or has no replicas. It may then have thousands of topics.
-    pub(crate) fn is_embedded(&self) -> bool {
+    /// Returns whether the directory has the only copy of its records. It may then have thousands of topics.
+    pub(crate) fn is_only_copy(&self) -> bool {
         self.shared.settings.mode.is_only_copy()
     }
 

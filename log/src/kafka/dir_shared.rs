@@ -7,7 +7,6 @@ pub(crate) mod mode;
 pub(crate) mod policy;
 pub(crate) mod pressure;
 mod rolls;
-pub(crate) mod rules;
 pub(crate) mod settings;
 
 use std::fmt;

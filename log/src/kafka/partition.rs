@@ -81,7 +81,6 @@ use crate::kafka::config::LogConfig;
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::pressure::PressureGauge;
-use crate::kafka::dir_shared::rules::DirRules;
 use crate::kafka::leader_epoch::LeaderEpochCache;
 use crate::kafka::partition::append_cache::AppendCache;
 use crate::kafka::partition::background::Deferred;
@@ -333,11 +332,6 @@ impl Inner {
             Some(shared) => shared.health.check(),
             None => Ok(()),
         }
-    }
-
-    /// Returns the rules of the data directory, or Kafka's for a standalone log.
-    pub(crate) fn dir_rules(&self) -> DirRules {
-        self.shared.as_ref().map_or(DirRules::KAFKA, |dir| dir.settings.rules)
     }
 
     fn syncs_before_roll(&self) -> bool {

@@ -98,7 +98,7 @@ impl StoreFiles {
         opening: Opening,
     ) -> Result<Self> {
         let has_marker = snapshot.marker().is_some();
-        let is_embedded = opening.recovery.role.is_only_copy();
+        let is_only_copy = opening.recovery.role.is_only_copy();
         if snapshot.stored.manifest.is_store || (opening.keeps_manifest && !has_broker_files(backend, path)?)
         {
             snapshot = snapshot.assume_store(backend)?;
@@ -111,7 +111,7 @@ impl StoreFiles {
             has_marker,
             had_altered_topics: snapshot.has_altered_topics(),
             was_live_copy: snapshot.state() == DirState::CopyOfOpen,
-            trusts_folders: is_embedded && has_marker && trusts_folders(&snapshot.stored),
+            trusts_folders: is_only_copy && has_marker && trusts_folders(&snapshot.stored),
             stored: snapshot.stored,
         })
     }

@@ -408,7 +408,7 @@ impl Replay<'_> {
                 self.targets.insert((id, index), Mutex::new(Target::new(partition)));
             }
             // Other callers may delete a single partition.
-            Some(partition) if self.dir.is_embedded() || self.dir.is_claimed(&partition) => {
+            Some(partition) if self.dir.is_only_copy() || self.dir.is_claimed(&partition) => {
                 let sink = Some(self.park((id, index))?);
                 let target = Target { sink, ..Target::new(partition) };
                 self.targets.insert((id, index), Mutex::new(target));
@@ -573,7 +573,7 @@ impl Replay<'_> {
 
     /// Returns whether `error` leaves the other topics of a store usable.
     fn parks_after(&self, error: &Error) -> bool {
-        self.dir.is_embedded() && is_permission_denied(error)
+        self.dir.is_only_copy() && is_permission_denied(error)
     }
 
     fn park(&self, (id, index): (Uuid, i32)) -> Result<Sink> {
@@ -591,7 +591,7 @@ impl Replay<'_> {
             Ok(Some(log)) => {
                 let may_keep_journal = !matches!(self.on_damage, OnDamage::Skip { .. });
                 let journal = may_keep_journal.then(|| Arc::clone(&self.dir.store.journal) as _);
-                let restore = Restore::new(self.mode.on_gap, compacted, journal, self.dir.is_embedded());
+                let restore = Restore::new(self.mode.on_gap, compacted, journal, self.dir.is_only_copy());
                 Ok(Sink::Log(Box::new(log), restore))
             }
             Err(error) if self.parks_after(&error) => self.park(key),

@@ -301,7 +301,7 @@ impl DirInner {
         logs: &[(TopicPartition, Arc<Log>)],
     ) -> bool {
         let is_lazy = *self.store.resume_size.lock() > 0
-            && self.is_embedded()
+            && self.is_only_copy()
             && self.config.lock().partitions().len() > EAGER_PARTITIONS;
         let describe = |(partition, log): &(TopicPartition, Arc<Log>)| {
             Some((self.key(partition)?, (self.listing(partition)?, ClosedLog::of(log))))

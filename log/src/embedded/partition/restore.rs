@@ -409,7 +409,7 @@ impl Absence {
 /// Returns whether a store needs the space that a `.cut` file of `size` bytes would take.
 fn is_short_of_space(log: &Log, size: usize) -> bool {
     let free = log.inner.backend.names().available_space(log.dir());
-    log.inner.dir_rules().spares_reserve && free.is_some_and(|free| free < space_for_repair(size as u64))
+    log.inner.mode.is_only_copy() && free.is_some_and(|free| free < space_for_repair(size as u64))
 }
 
 /// Returns whether a batch belongs to a producer's transaction. Readers take all records of a tail for committed ones.

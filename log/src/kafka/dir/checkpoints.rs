@@ -151,7 +151,7 @@ impl DirInner {
                 continue;
             }
             // Kafka stores the base of the first segment only for a tiered log. After a failure, it is stored all the same.
-            if !self.is_embedded() && which.contains(&LOG_STARTS) {
+            if !self.is_only_copy() && which.contains(&LOG_STARTS) {
                 self.background_errors.note("sync-removed-segments", log.inner.sync_removal());
             }
             now.update(partition, &log);
@@ -173,7 +173,7 @@ impl DirInner {
             let is_current = match self.is_broker_dir {
                 true => self.track_health(file.holds(names, offsets))?,
                 false => {
-                    self.is_embedded()
+                    self.is_only_copy()
                         && *is_durable
                         && self.track_health(file.has_exactly(names, offsets))?
                 }

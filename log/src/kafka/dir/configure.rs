@@ -186,7 +186,7 @@ impl DirInner {
     pub(super) fn merge_topic_changes(&self) -> Result<()> {
         let mut config = self.config.lock();
         let ConfigResolver { topics, change_log, saved, .. } = &mut *config;
-        change_log.is_removable = !self.is_embedded() && !hooks::is_store(self);
+        change_log.is_removable = !self.is_only_copy() && !hooks::is_store(self);
         change_log.merge(&*self.options.backend, &self.path, topics, saved)?;
 
         hooks::after_changing_topics(self, &config, &[]);
@@ -197,7 +197,7 @@ impl DirInner {
     pub(super) fn ensure_topics_file(&self) -> Result<()> {
         let mut config = self.config.lock();
         let ConfigResolver { topics, change_log, .. } = &mut *config;
-        if !self.is_embedded() || change_log.has_topics_file() || !topics.0.is_empty() {
+        if !self.is_only_copy() || change_log.has_topics_file() || !topics.0.is_empty() {
             return Ok(());
         }
         change_log.create_topics_file(&*self.options.backend, &self.path, topics)

@@ -136,7 +136,7 @@ impl DirInner {
 
     /// Works like [`make_folder`](Self::make_folder) for many partitions, with concurrent syncs.
     pub(crate) fn make_folders_together(&self, partitions: &[&TopicPartition], id: Uuid) -> Result<()> {
-        if partitions.is_empty() || (partitions.len() == 1 && !self.is_embedded()) || id == Uuid::ZERO {
+        if partitions.is_empty() || (partitions.len() == 1 && !self.is_only_copy()) || id == Uuid::ZERO {
             return partitions.iter().try_for_each(|partition| self.make_folder(partition, Some(id)));
         }
         partitions.iter().try_for_each(|partition| self.forget_earlier_log(partition))?;
@@ -144,7 +144,7 @@ impl DirInner {
 
         let folders: Vec<_> = partitions.iter().map(|partition| self.folder(partition)).collect();
         let mut files = vec![(PartitionMetadata::FILE_NAME, PartitionMetadata::new(id).to_bytes())];
-        if self.is_embedded() {
+        if self.is_only_copy() {
             // The first write would otherwise take two more syncs.
             let first = EpochEntry { epoch: LeaderEpoch::new(0), start_offset: Offset::ZERO };
             files.push((LEADER_EPOCHS, print_epochs(&[first])));
@@ -165,7 +165,7 @@ impl DirInner {
 
     /// Adds new folders to the tables in memory. A store adds a folder when it opens the log.
     fn note_folders(&self, partitions: &[&TopicPartition], id: Option<Uuid>, made: &Result<()>) {
-        if self.is_embedded() {
+        if self.is_only_copy() {
             return;
         }
 
@@ -211,7 +211,7 @@ impl DirInner {
         for temporary in temporaries {
             names.rename(temporary, &temporary.with_extension(""))?;
         }
-        if self.is_embedded() { Ok(()) } else { sync_all(folders, Kind::Dir) }
+        if self.is_only_copy() { Ok(()) } else { sync_all(folders, Kind::Dir) }
     }
 
     fn forget_earlier_log(&self, partition: &TopicPartition) -> Result<()> {

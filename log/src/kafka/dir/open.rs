@@ -233,7 +233,7 @@ impl DirInner {
     fn ensure_config_file(&self, entries: &[Entry]) -> Result<()> {
         let is_listed = entries.iter().any(|entry| entry.name == CONFIG);
         if is_listed
-            || !self.is_embedded()
+            || !self.is_only_copy()
             || self.options.backend.names().stat(&self.path.join(CONFIG))?.is_some()
         {
             return Ok(());
@@ -335,7 +335,7 @@ impl LockedDir {
         let folders = dir.canonical_folders(&entries);
         drop(entries);
         dir.found_futures = folders.iter().any(|(.., kind)| *kind == DirKind::Future);
-        if dir.is_embedded() {
+        if dir.is_only_copy() {
             // A crash can leave the offsets of deleted topics.
             let config = dir.config.lock();
             let exists = |topic: &str| {

@@ -191,7 +191,7 @@ impl DirInner {
         }
         hooks::after_closing_logs(self, report.failed.is_empty(), points, &logs)?;
         // A store's manifest has the ends of its logs, so these two files can share the marker's sync.
-        let is_sealed = self.clean && self.is_embedded() && hooks::manifest_seal(self).is_some();
+        let is_sealed = self.clean && self.is_only_copy() && hooks::manifest_seal(self).is_some();
         let lagging: &[_] = if is_sealed { &[RECOVERY_POINTS, HIGH_WATERMARKS] } else { &[] };
         self.write_checkpoints_with(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS], lagging)?;
         self.ensure_topics_file()?;
@@ -214,7 +214,7 @@ impl DirInner {
             report.clean = true;
         }
         // Like Kafka, remove a broker's file before releasing its lock. The others keep it, so that they open on a full disk.
-        if self.is_broker_dir && !self.is_embedded() {
+        if self.is_broker_dir && !self.is_only_copy() {
             names.remove(&self.path.join(LOCK))?;
         }
         Ok(report)

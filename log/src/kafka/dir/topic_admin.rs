@@ -234,7 +234,7 @@ impl DirInner {
 
     /// Returns whether changes rely on the tables in memory. A small directory is listed, which also finds copied folders.
     fn tracks_folders(&self) -> bool {
-        self.is_embedded() || self.config.lock().is_large()
+        self.is_only_copy() || self.config.lock().is_large()
     }
 
     /// Returns whether a topic may have future logs or other folders that only a listing shows.
@@ -286,7 +286,7 @@ impl DirInner {
         let files = [RECOVERY_POINTS, LOG_STARTS];
         let is_stale = |partition| files.iter().any(|name| self.may_exceed(name, partition, Offset::ZERO));
         let is_large = self.config.lock().is_large();
-        if is_large && !self.is_embedded() && !partitions.iter().any(is_stale) {
+        if is_large && !self.is_only_copy() && !partitions.iter().any(is_stale) {
             return Ok(());
         }
         self.write_checkpoints(&files)
@@ -300,7 +300,7 @@ impl DirInner {
         let is_known = {
             let config = self.config.lock();
             config.topics.0.contains_key(topic)
-                || (!self.is_embedded() && config.partitions_of(topic).next().is_some())
+                || (!self.is_only_copy() && config.partitions_of(topic).next().is_some())
         };
         // A topic may have been copied into the open directory.
         Ok(is_known
@@ -320,7 +320,7 @@ impl DirInner {
         drop(config);
 
         // A store's tables lack the folders that have not been opened since their creation.
-        let count = if self.is_embedded() { count } else { 0 };
+        let count = if self.is_only_copy() { count } else { 0 };
         for index in 0..count {
             let folder = || self.folder(&TopicPartition::new(name, index));
             if indexes.insert(index) && self.options.backend.names().stat(&folder())?.is_none() {
@@ -352,14 +352,14 @@ impl DirInner {
                     &partition,
                     DirKind::Deleted,
                     true,
-                    !self.is_embedded(),
+                    !self.is_only_copy(),
                 )?),
                 DirKind::Future => self.discard_future_log(&partition, &folder)?,
                 DirKind::Deleted | DirKind::Stray => {}
             }
             Ok(())
         });
-        let finished = match self.is_embedded() {
+        let finished = match self.is_only_copy() {
             // One sync covers all renames. The checkpoints are corrected before a partition's name is used again.
             true => self.track_health(self.options.backend.names().sync_dir(&self.path).map_err(Error::from)),
             false => Ok(()),
@@ -370,7 +370,7 @@ impl DirInner {
             moved.into_iter().for_each(|folder| self.retry_removal(folder));
         }
         // Write these once and last, because they need space that only the removals may provide.
-        renamed.and(if self.is_embedded() { finished } else { self.checkpoint_deletion(&partitions) })?;
+        renamed.and(if self.is_only_copy() { finished } else { self.checkpoint_deletion(&partitions) })?;
         self.config.lock().untracked_topics.remove(name);
         self.save_config(|config| config.remove_topic(name))
     }

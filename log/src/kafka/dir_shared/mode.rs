@@ -1,6 +1,20 @@
 //! The mode of a log or a data directory, which its open selects.
-
-use super::rules::DirRules;
+//!
+//! A log with the only copy of its records differs from Kafka's in these rules, whether it is standalone or in a directory:
+//!
+//! - Appends leave no gaps, so recovery treats an unexplained gap as a damaged base offset.
+//! - Invalid entries in the leader epoch file are reported as damage, and not as an invalid argument.
+//! - An empty log keeps leader epoch 0 when it is opened.
+//! - An append writes a new leader epoch to its file first, so that a full disk refuses the append and not its flush.
+//! - A roll syncs the batches and the folder before it returns.
+//! - A recovery writes no last snapshot without producers, and does not warn about a torn one.
+//! - A nearly full disk skips optional writes: trimmed leader epochs, and the `.cut` file for an accepted loss.
+//! - Retention checks a segment's largest timestamp. A segment in which that finds damage expires with the next one.
+//!
+//! Two more rules apply only in a directory:
+//!
+//! - Segments are [lean](kseg_segment::SegmentConfig::is_lean), because it can have more partitions than the process has descriptors.
+//! - An open removes the indexes before the first segment. A standalone log has no manifest, and may need them to find a loss.
 
 /// The role of a log's files. It decides what recovery may remove, and what commits a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,10 +37,5 @@ impl Mode {
     /// Returns whether the backend has a reserve for a full disk.
     pub(crate) fn has_reserve(self) -> bool {
         self == Mode::Store
-    }
-
-    /// Returns the rules for the logs of a data directory.
-    pub(crate) fn dir_rules(self) -> DirRules {
-        if self.is_only_copy() { DirRules::EMBEDDED } else { DirRules::KAFKA }
     }
 }

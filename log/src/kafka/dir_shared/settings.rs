@@ -2,13 +2,11 @@
 
 use super::mode::Mode;
 use super::policy::{OnGap, RecoveryMode};
-use super::rules::DirRules;
 use crate::sync::Mutex;
 
 /// The settings that a data directory applies to all of its logs.
 pub(crate) struct DirSettings {
     pub(crate) mode: Mode,
-    pub(crate) rules: DirRules,
     state: Mutex<State>,
 }
 
@@ -32,7 +30,7 @@ pub(crate) enum Phase {
 impl DirSettings {
     pub(crate) fn new(selected: RecoveryMode) -> Self {
         let state = State { phase: Phase::Locked, selected };
-        DirSettings { mode: selected.role, rules: selected.role.dir_rules(), state: Mutex::new(state) }
+        DirSettings { mode: selected.role, state: Mutex::new(state) }
     }
 
     pub(crate) fn advance_to(&self, phase: Phase) {
@@ -63,7 +61,7 @@ impl DirSettings {
         match self.state.lock().phase {
             // A journal can have records for more partitions than the process has descriptors.
             Phase::Replaying { is_broker_dir } => !is_broker_dir,
-            Phase::Locked | Phase::Serving => self.rules.has_lean_segments,
+            Phase::Locked | Phase::Serving => self.mode.is_only_copy(),
         }
     }
 

@@ -247,7 +247,7 @@ impl Inner {
         let is_next =
             |latest: LeaderEpoch| (1..=EPOCH_JUMP_MAX).contains(&epoch.get().saturating_sub(latest.get()));
         let is_recoverable = self.epochs.read().latest().is_none_or(|latest| is_next(latest.epoch));
-        if !is_recoverable || writer.has_stale_epoch_file || self.dir_rules().writes_epochs_before_batches {
+        if !is_recoverable || writer.has_stale_epoch_file || self.mode.is_only_copy() {
             return self.assign_epoch(writer, epoch, offset);
         }
 
@@ -292,7 +292,7 @@ impl Inner {
     pub(crate) fn trim_epochs(self: &Arc<Self>, start: Offset, deferred: &mut Deferred) {
         let has_changed = self.epochs.write().truncate_from_start(start).write == FileWrite::Background;
         let saves_space = || {
-            self.dir_rules().spares_reserve
+            self.mode.is_only_copy()
                 && self.recorder.stored_start() >= Some(start)
                 && self.has_less_space_than(TRIM_SPACE_MIN)
         };

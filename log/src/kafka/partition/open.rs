@@ -296,9 +296,8 @@ impl Log {
         let start_file = StartFile::read(&*options.backend, dir)?;
         let is_start_unsynced = !claims_clean && start_file.offset() > Some(given_start);
         options.log_start_offset = options.log_start_offset.max(start_file.offset().unwrap_or(Offset::ZERO));
-        let is_damage = shared.as_ref().is_some_and(|dir| dir.settings.rules.invalid_epochs_are_damage);
         let epochs = read_epochs(&*options.backend, dir).map_err(|error| match error {
-            Error::InvalidArgument { what } if is_damage => {
+            Error::InvalidArgument { what } if mode.role.is_only_copy() => {
                 Error::Metadata { path: dir.to_owned(), cause: what }
             }
             other => other,
@@ -736,7 +735,7 @@ impl Loading<'_> {
             backend: &*self.log.backend,
             dir: &self.log.dir,
             report: self.report,
-            removes_leftover_indexes: self.log.dir_rules().removes_leftover_indexes,
+            removes_leftover_indexes: self.log.mode.is_only_copy() && self.log.shared.is_some(),
         }
     }
 
@@ -931,9 +930,9 @@ impl Loading<'_> {
     /// Removes the leader epochs that are outside the log.
     fn fit_epochs(&self, writer: &mut Writer, deferred: &mut Deferred, log_end: Offset) {
         let log = self.log;
-        // A store's empty partition keeps its first epoch. Removing it and adding it again would take four syncs.
+        // Removing the first epoch of an empty log and adding it again would take four syncs.
         let keeps_epoch = log_end == Offset::ZERO
-            && log.dir_rules().keeps_first_epoch
+            && log.mode.is_only_copy()
             && log
                 .epochs
                 .read()

@@ -284,7 +284,7 @@ impl Inner {
 
     /// A log with several segments keeps its snapshots, because they shorten the recovery after a crash.
     fn could_omit_snapshot(&self, writer: &Writer) -> bool {
-        self.dir_rules().omits_empty_snapshots
+        self.mode.is_only_copy()
             && writer.producers.is_empty()
             && writer.producers.latest_snapshot().is_none()
             && self.segments().as_slice().len() == 1
@@ -453,7 +453,7 @@ impl Inner {
         let discarded = writer.producers.reload(&mut self.snapshots(), first, log, self.clock.now_ms())?;
 
         // A crash can leave a snapshot unwritten, and a store's own records have no producer state.
-        if clean || !self.dir_rules().ignores_torn_snapshots {
+        if clean || !self.mode.is_only_copy() {
             for snapshot in discarded {
                 let path = self.snapshots().path(snapshot.offset, Suffix::None);
                 doubts.add(path, None, snapshot.offset, ProducerWarningReason::Snapshot(snapshot));

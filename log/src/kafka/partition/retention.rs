@@ -191,7 +191,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Returns the time by which the first of `segments` expires. In a store, an unreadable one also waits for the next.
+    /// Returns the time by which the first of `segments` expires. Without replicas, an unreadable one also waits for the next.
     fn retention_time(&self, segments: &[Arc<Segment>], now_ms: i64, limit_ms: i64) -> Result<i64> {
         let mut damaged_ms = i64::MIN;
         for segment in segments {
@@ -201,7 +201,7 @@ impl Inner {
                 }
                 indexed => indexed,
             };
-            let skips_damage = self.dir_rules().expires_damaged_segments;
+            let skips_damage = self.mode.is_only_copy();
             let time =
                 time.and_then(
                     |time| if skips_damage { segment.check_largest().map(|()| time) } else { Ok(time) },

@@ -233,7 +233,7 @@ impl Inner {
             }
         });
         self.recorder.rolled(self, deferred);
-        if self.dir_rules().syncs_folder_on_roll || self.mode.is_only_copy() {
+        if self.mode.is_only_copy() {
             // A lack of descriptors must refuse the append that has caused the roll before it is written.
             self.sync_dir_changes()?;
         }

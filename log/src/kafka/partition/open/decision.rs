@@ -11,7 +11,7 @@
 //! |---|---|
 //! | `Refuse(GapBeforeLastBatch)` | The last valid batch of an unreplicated log follows a gap that nothing explains. See below. |
 //! | `Refuse(RaisedOffset)` | An unreplicated directory fills gaps, and a base offset was raised. |
-//! | `Truncate(Unprotected)` | Neither the mode, a pending file nor the rule `protects_after_deleted` protects durable records. |
+//! | `Truncate(Unprotected)` | Neither the mode nor a pending file protects durable records. |
 //! | `Truncate(UnwrittenTail)` | The log ends in zeros, or in an incomplete batch that hides no intact one. See below. |
 //! | `Refuse(BelowRecoveryPoint)` | The damage is below the recovery point, or below the end in a store's manifest. |
 //! | `Truncate(UnsyncedRolls)` | Rolls are not synced, and no records wait in a pending file. |
@@ -21,8 +21,8 @@
 //! | `Refuse(ChangedBytes)` | Intact batches follow that the journal lacks, and a lost write cannot explain the damage. See below. |
 //! | `Truncate(InterruptedWrite)` | Any other damage, also if one flipped bit would explain it as well as a lost sector. |
 //!
-//! - `GapBeforeLastBatch` applies if the log protects durable records or fills gaps, and the batch ends above the recovery point. It
-//!   must also start above the log start, unless the log's own state claims its segments. A compacted log without a record of its
+//! - `GapBeforeLastBatch` applies if the batch ends above the recovery point. It must
+//!   also start above the log start, unless the log's own state claims its segments. A compacted log without a record of its
 //!   contents is exempt. In a standalone log without a claim, the batch must end at the recovery point without the gap. Otherwise the
 //!   gap is reported as lost offsets.
 //! - `UnwrittenTail` applies below the recovery point only in a store, whose manifest reports the loss.
@@ -41,7 +41,6 @@ use kseg_format::Offset;
 use crate::inspect::read_only::remains::{Pattern, Remains};
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::{OnGap, RecoveryMode};
-use crate::kafka::dir_shared::rules::DirRules;
 
 /// The response to damage in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +100,6 @@ impl RefuseReason {
 pub(super) struct DamageFacts {
     /// The offset at which the damaged batch should start.
     pub(super) offset: Offset,
-    pub(super) log_start: Offset,
     pub(super) recovery_point: Offset,
     /// Whether the damaged batch passed the check, because only its base offset was raised.
     pub(super) is_raised: bool,
@@ -110,8 +108,6 @@ pub(super) struct DamageFacts {
 
     /// Whether journalled records wait in the partition's pending file.
     pub(super) has_pending_file: Option<bool>,
-    /// The offset of the latest deletion, which may not have been replayed yet.
-    pub(super) deleted_before: Option<Offset>,
     /// Whether only zeros, or the start of one batch, follow the valid batches.
     pub(super) has_unwritten_tail: Option<bool>,
     /// Whether that seemingly incomplete batch hides an intact one.
@@ -123,27 +119,20 @@ pub(super) struct DamageFacts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LazyFact {
     HasPendingFile,
-    DeletedBefore,
     HasUnwrittenTail,
     HidesBatch,
     Remains,
 }
 
 /// Returns the decision on an invalid batch, or the fact that the caller must read before it calls again.
-pub(super) fn judge_damage(
-    mode: RecoveryMode,
-    rules: DirRules,
-    facts: &DamageFacts,
-) -> Result<Decision, LazyFact> {
-    if facts.is_raised && rules.has_consecutive_offsets && mode.on_gap == OnGap::Fill {
+pub(super) fn judge_damage(mode: RecoveryMode, facts: &DamageFacts) -> Result<Decision, LazyFact> {
+    if facts.is_raised && mode.role.is_only_copy() && mode.on_gap == OnGap::Fill {
         return Ok(Decision::Refuse(RefuseReason::RaisedOffset));
     }
 
     let has_pending_file = facts.has_pending_file.ok_or(LazyFact::HasPendingFile)?;
     let has_waiting_records = has_pending_file && mode.on_gap == OnGap::Wait;
-    let is_protected =
-        mode.protect_durable || (rules.protects_after_deleted && facts.is_deleted()?) || has_waiting_records;
-    if !is_protected {
+    if !mode.protect_durable && !has_waiting_records {
         return Ok(Decision::Truncate(TruncateReason::Unprotected));
     }
 
@@ -177,7 +166,7 @@ pub(super) fn was_durable(facts: DamageFacts, remains: Remains) -> bool {
         remains: Some(remains),
         ..facts
     };
-    let decision = judge_damage(RecoveryMode::PROTECTING, DirRules::EMBEDDED, &facts);
+    let decision = judge_damage(RecoveryMode::PROTECTING, &facts);
     matches!(decision.expect("this mode needs no other fact"), Decision::Refuse(_))
 }
 
@@ -206,11 +195,6 @@ impl Remains {
 }
 
 impl DamageFacts {
-    fn is_deleted(&self) -> Result<bool, LazyFact> {
-        let deleted_before = self.deleted_before.ok_or(LazyFact::DeletedBefore)?;
-        Ok(self.offset < self.log_start.max(deleted_before))
-    }
-
     fn is_unwritten_end(&self) -> Result<bool, LazyFact> {
         Ok(self.is_last_segment
             && self.has_unwritten_tail.ok_or(LazyFact::HasUnwrittenTail)?
@@ -235,13 +219,14 @@ pub(super) struct GapFacts {
     pub(super) is_compacted: bool,
     /// Whether the log's own state shows that it has written every offset, also the deleted ones.
     pub(super) has_own_claim: bool,
+    /// Whether the log has no replicas, or had none when it was last written.
+    pub(super) is_checked: bool,
 }
 
 /// Returns the reason to refuse the log if the gap shows that the base offset of its last batch has changed.
-pub(super) fn judge_gap(mode: RecoveryMode, rules: DirRules, facts: &GapFacts) -> Option<RefuseReason> {
-    let is_checked = rules.has_consecutive_offsets && (mode.protect_durable || mode.on_gap == OnGap::Fill);
+pub(super) fn judge_gap(facts: &GapFacts) -> Option<RefuseReason> {
     let is_deleted = facts.last_batch.start <= facts.log_start && !facts.has_own_claim;
     let is_explained = facts.is_compacted || is_deleted || facts.last_batch.end <= facts.recovery_point;
 
-    (is_checked && !is_explained).then_some(RefuseReason::GapBeforeLastBatch)
+    (facts.is_checked && !is_explained).then_some(RefuseReason::GapBeforeLastBatch)
 }

@@ -15,7 +15,6 @@ use super::decision::{
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::inspect::read_only::remains::Inspector;
-use crate::kafka::dir_shared::rules::DirRules;
 use crate::kafka::partition::batch_size_max;
 use crate::own_files;
 
@@ -30,12 +29,10 @@ impl Loading<'_> {
     ) -> DamageFacts {
         DamageFacts {
             offset,
-            log_start: self.log_start,
             recovery_point: self.recovery_point,
             is_raised: position < checked.valid_bytes,
             is_last_segment: later.iter().all(|segment| segment.size() == 0),
             has_pending_file: None,
-            deleted_before: None,
             has_unwritten_tail: None,
             hides_batch: None,
             remains: None,
@@ -63,14 +60,11 @@ impl Loading<'_> {
         let mut facts = self.known_facts(later, checked, position, offset);
 
         let decision = loop {
-            match judge_damage(self.mode, log.dir_rules(), &facts) {
+            match judge_damage(self.mode, &facts) {
                 Ok(decision) => break decision,
                 Err(LazyFact::HasPendingFile) => {
                     let file = log.backend.names().stat(&self.path(own_files::PENDING))?;
                     facts.has_pending_file = Some(file.is_some());
-                }
-                Err(LazyFact::DeletedBefore) => {
-                    facts.deleted_before = Some(inspector.deleted_before(&log.dir)?);
                 }
                 Err(LazyFact::HasUnwrittenTail) => {
                     facts.has_unwritten_tail = Some(self.has_unwritten_tail(segment, checked)?);
@@ -124,10 +118,10 @@ impl Loading<'_> {
             recovery_point: self.recovery_point,
             is_compacted: log.config().cleanup_policy.compact && !is_claimed,
             has_own_claim,
+            is_checked: log.mode.is_only_copy() || log.recorder.has_own_evidence(),
         };
 
-        let rules = if log.recorder.has_own_evidence() { DirRules::EMBEDDED } else { log.dir_rules() };
-        let Some(reason) = judge_gap(self.mode, rules, &facts) else { return false };
+        let Some(reason) = judge_gap(&facts) else { return false };
 
         // A replica may have accepted the gap, unless the checkpoint shows that the batch used to end without it.
         let gap = offset..facts.last_batch.start;

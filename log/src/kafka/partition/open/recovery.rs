@@ -93,7 +93,7 @@ impl Loading<'_> {
         let mut is_intact = last.is_as_left(expected).map_err(|e| log.wrap(e))?;
 
         // Recovery finds the gap before a raised last offset. A store's manifest shows it too, unless all records are deleted.
-        let is_emptied_store = log.dir_rules().has_consecutive_offsets && expected == Some(self.log_start);
+        let is_emptied_store = log.mode.is_only_copy() && expected == Some(self.log_start);
         if is_intact && expected.is_some() && (log.recorder.has_own_evidence() || is_emptied_store) {
             is_intact = last.next_offset().map_err(|e| log.wrap(e))? <= self.recovery_point;
             self.report.left_at = expected.filter(|_| !is_intact);
@@ -290,10 +290,8 @@ impl Loading<'_> {
         // replay recovers five.
         let left = recovered.cut.is_some() && later.iter().any(|s| s.base_offset() == recovered.next_offset);
         // An empty snapshot would cost a store's partition a third of its recovery.
-        self.has_no_producers = log.dir_rules().omits_empty_snapshots
-            && later.is_empty()
-            && kept_end.is_none()
-            && writer.producers.is_empty();
+        self.has_no_producers =
+            log.mode.is_only_copy() && later.is_empty() && kept_end.is_none() && writer.producers.is_empty();
         let is_kept = recovered.cut.is_none() && self.adopt_snapshot(writer, later.first())?;
         let needs_snapshot = !left && !self.has_no_producers && !is_kept;
         self.lacks_snapshot = needs_snapshot && !log.take_snapshot_if_space(writer, false)?;

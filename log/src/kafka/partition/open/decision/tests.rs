@@ -15,10 +15,7 @@ const PATTERNS: [Pattern; 3] = [Pattern::LostSector, Pattern::LostSectorOrBit, P
 #[derive(Clone, Copy, Debug)]
 struct Case {
     mode: RecoveryMode,
-    is_embedded: bool,
-    log_start: Offset,
     recovery_point: Offset,
-    deleted_before: Offset,
     is_raised: bool,
     is_last_segment: bool,
     has_pending_file: bool,
@@ -36,9 +33,9 @@ struct Outcome {
 }
 
 impl Case {
-    /// Returns every combination. Each offset is below, at or above [`OFFSET`].
+    /// Returns every combination. The recovery point is below, at or above [`OFFSET`].
     fn all() -> impl Iterator<Item = Case> {
-        (0..3_usize.pow(4) << 12).map(|number| {
+        (0..3_usize.pow(2) << 12).map(|number| {
             let flag = |bit: u32| (number >> bit) & 1 == 1;
             let digit = |place: u32| (number >> 12) / 3_usize.pow(place) % 3;
             let offset = |place| Offset::new(OFFSET.get() + [-1, 0, 1][digit(place)]);
@@ -46,16 +43,14 @@ impl Case {
 
             Case {
                 mode: RecoveryMode {
-                    role: if flag(11) { Mode::Store } else { Mode::Replica },
+                    role: [Mode::Replica, Mode::Unreplicated, Mode::Store, Mode::Store]
+                        [usize::from(flag(2)) + 2 * usize::from(flag(11))],
                     protect_durable: flag(0),
                     sync_before_roll: flag(1),
                     on_gap,
                     repairer: None,
                 },
-                is_embedded: flag(2),
-                log_start: offset(1),
-                recovery_point: offset(2),
-                deleted_before: offset(3),
+                recovery_point: offset(1),
                 is_raised: flag(3),
                 is_last_segment: flag(4),
                 has_pending_file: flag(5),
@@ -67,17 +62,12 @@ impl Case {
         })
     }
 
-    fn rules(&self) -> DirRules {
-        if self.is_embedded { DirRules::EMBEDDED } else { DirRules::KAFKA }
-    }
-
     fn has_waiting_records(&self) -> bool {
         self.has_pending_file && self.mode.on_gap == OnGap::Wait
     }
 
     fn is_protected(&self) -> bool {
-        let is_deleted = OFFSET < self.log_start || OFFSET < self.deleted_before;
-        self.mode.protect_durable || self.has_waiting_records() || (self.is_embedded && is_deleted)
+        self.mode.protect_durable || self.has_waiting_records()
     }
 
     fn judge(&self) -> Outcome {
@@ -90,19 +80,17 @@ impl Case {
         let mut reads = Vec::new();
         let mut facts = DamageFacts {
             offset: OFFSET,
-            log_start: self.log_start,
             recovery_point: self.recovery_point,
             is_raised: self.is_raised,
             is_last_segment: self.is_last_segment,
             has_pending_file: None,
-            deleted_before: None,
             has_unwritten_tail: None,
             hides_batch: None,
             remains: None,
         };
 
         loop {
-            let fact = match judge_damage(self.mode, self.rules(), &facts) {
+            let fact = match judge_damage(self.mode, &facts) {
                 Ok(decision) => {
                     return Outcome { decision, truncated_end: facts.truncated_end(decision), reads };
                 }
@@ -113,7 +101,6 @@ impl Case {
 
             match fact {
                 LazyFact::HasPendingFile => facts.has_pending_file = Some(self.has_pending_file),
-                LazyFact::DeletedBefore => facts.deleted_before = Some(self.deleted_before),
                 LazyFact::HasUnwrittenTail => facts.has_unwritten_tail = Some(self.has_unwritten_tail),
                 LazyFact::HidesBatch => facts.hides_batch = Some(self.hides_batch),
                 LazyFact::Remains => facts.remains = Some(remains),
@@ -127,7 +114,9 @@ type Row = (Decision, fn(&Case) -> bool);
 
 /// The table in the module's header. The first matching row applies.
 const TABLE: [Row; 10] = [
-    (Refuse(RaisedOffset), |case| case.is_raised && case.is_embedded && case.mode.on_gap == OnGap::Fill),
+    (Refuse(RaisedOffset), |case| {
+        case.is_raised && case.mode.role.is_only_copy() && case.mode.on_gap == OnGap::Fill
+    }),
     (Truncate(Unprotected), |case| !case.is_protected()),
     (Truncate(UnwrittenTail), |case| {
         let may_be_unwritten = OFFSET >= case.recovery_point || case.mode.role == Mode::Store;
@@ -171,7 +160,6 @@ fn expensive_facts_are_read_only_for_the_rows_that_use_them() {
         for fact in reads {
             let is_used = match fact {
                 LazyFact::HasPendingFile => true,
-                LazyFact::DeletedBefore => case.is_embedded && !case.mode.protect_durable,
                 LazyFact::HasUnwrittenTail => case.is_protected() && case.is_last_segment,
                 LazyFact::HidesBatch => {
                     case.is_protected() && case.is_last_segment && case.has_unwritten_tail
@@ -187,29 +175,25 @@ fn expensive_facts_are_read_only_for_the_rows_that_use_them() {
 
 #[test]
 fn only_an_unexplained_gap_in_a_checked_log_is_refused() {
-    let kafka = RecoveryMode::default();
-    let protecting = RecoveryMode { protect_durable: true, ..kafka };
-    let filling = RecoveryMode { on_gap: OnGap::Fill, ..kafka };
     let gap = || GapFacts {
         last_batch: OFFSET..OFFSET.next(),
         log_start: Offset::ZERO,
         recovery_point: OFFSET,
         is_compacted: false,
         has_own_claim: false,
+        is_checked: true,
     };
     let claimed = GapFacts { log_start: OFFSET, has_own_claim: true, ..gap() };
 
-    for (mode, rules, facts, expected) in [
-        (protecting, DirRules::EMBEDDED, gap(), Some(GapBeforeLastBatch)),
-        (filling, DirRules::EMBEDDED, gap(), Some(GapBeforeLastBatch)),
-        (kafka, DirRules::EMBEDDED, gap(), None),
-        (protecting, DirRules::KAFKA, gap(), None),
-        (protecting, DirRules::EMBEDDED, GapFacts { is_compacted: true, ..gap() }, None),
-        (protecting, DirRules::EMBEDDED, GapFacts { log_start: OFFSET, ..gap() }, None),
-        (protecting, DirRules::EMBEDDED, claimed, Some(GapBeforeLastBatch)),
-        (protecting, DirRules::EMBEDDED, GapFacts { recovery_point: OFFSET.next(), ..gap() }, None),
+    for (facts, expected) in [
+        (gap(), Some(GapBeforeLastBatch)),
+        (GapFacts { is_checked: false, ..gap() }, None),
+        (GapFacts { is_compacted: true, ..gap() }, None),
+        (GapFacts { log_start: OFFSET, ..gap() }, None),
+        (claimed, Some(GapBeforeLastBatch)),
+        (GapFacts { recovery_point: OFFSET.next(), ..gap() }, None),
     ] {
-        assert_eq!(judge_gap(mode, rules, &facts), expected, "{mode:?}, {rules:?}, {facts:?}");
+        assert_eq!(judge_gap(&facts), expected, "{facts:?}");
     }
 }
 
