@@ -13,7 +13,7 @@ pub mod own_files {
 /// Reading a directory without opening its logs.
 pub mod inspect {
     pub use crate::file_limits::DECOMPRESSED_MAX;
-    pub use crate::files::manifest::{CopyManifest, check_version};
+    pub use crate::files::manifest::{Condition, CopyManifest, check_version};
     pub use crate::files::offloaded::Offloaded;
     pub use crate::inspect::read_only::cache::ReadCache;
     pub use crate::inspect::read_only::event::batch_event;
@@ -77,7 +77,7 @@ pub mod files {
     pub use crate::files::config::saved::SavedConfig;
     pub use crate::files::config::topics_file::{Topics, new_id};
     pub use crate::files::manifest::{
-        Change, Manifest, ManifestWriter, PartitionClaim, SegmentClaim, Stored, TopicClaim,
+        Change, Condition, Manifest, ManifestWriter, PartitionClaim, SegmentClaim, Stored, TopicClaim,
     };
     pub use crate::files::offset_checkpoint::{CHECKPOINTS, OffsetCheckpoint};
     pub use crate::files::partition_metadata::read_topic_id;

@@ -68,8 +68,7 @@ use kseg_journal::Mark;
 
 pub use self::copy::CopyManifest;
 pub(crate) use self::cursor::ManifestCursor;
-pub use self::read::Stored;
-pub use self::read::check_version;
+pub use self::read::{Condition, Stored, check_version};
 pub use self::writer::ManifestWriter;
 use crate::files::config::topics_file::{Topic, Topics};
 use crate::runtime::random::random;

@@ -11,8 +11,8 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Entry};
 use kseg_log::directory::{DirKind, Topic};
 use kseg_log::internal::files::{
-    Change, Manifest, ManifestWriter, PartitionClaim, SavedConfig, Stored, TopicClaim, Topics, file_limits,
-    new_id, read_topic_id,
+    Change, Condition, Manifest, ManifestWriter, PartitionClaim, SavedConfig, Stored, TopicClaim, Topics,
+    file_limits, new_id, read_topic_id,
 };
 use kseg_log::internal::inspect::{DirSnapshot, FolderState, LEFT_OVER, LossKind, left_over_in};
 use kseg_log::internal::own_files;
@@ -185,7 +185,11 @@ fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft)
     if backend.names().stat(&changes)?.is_some() {
         draft.actions.push(Action::Replace(
             changes,
-            if snapshot.stored.is_sealed { snapshot.stored.seal_line() } else { Vec::new() },
+            if snapshot.stored.condition == Condition::Current {
+                snapshot.stored.seal_line()
+            } else {
+                Vec::new()
+            },
         ));
     }
     Ok(topics)

@@ -16,7 +16,7 @@ use kseg_format::checkpoint::checkpoint_files::{
 };
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{Offset, TopicPartition};
-use kseg_log::internal::files::TopicClaim;
+use kseg_log::internal::files::{Condition, TopicClaim};
 use kseg_log::internal::inspect::{DirSnapshot, FolderStamps};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
@@ -126,15 +126,15 @@ impl Change<'_> {
         // A full disk can leave a part of an entry, until the writer removes it.
         let is_partial_entry = matches!(finding.problem, Problem::IndexLength | Problem::TimeLength);
         if (is_empty_snapshot(finding) || is_partial_entry)
-            && self
-                .snapshots
-                .iter()
-                .all(|snapshot| snapshot.stored.manifest.is_store && !snapshot.stored.is_sealed)
+            && self.snapshots.iter().all(|snapshot| {
+                snapshot.stored.manifest.is_store && snapshot.stored.condition != Condition::Current
+            })
         {
             return true;
         }
 
-        let (Some(key), true) = (self.key, self.snapshots.iter().any(|snapshot| snapshot.stored.is_sealed))
+        let (Some(key), true) =
+            (self.key, self.snapshots.iter().any(|snapshot| snapshot.stored.condition == Condition::Current))
         else {
             return false;
         };

@@ -13,7 +13,7 @@ use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Backend, Kind};
 use kseg_log::Error;
 use kseg_log::directory::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
-use kseg_log::internal::files::{CHECKPOINTS, LogState, Needs, dir_lock, has_broker_files};
+use kseg_log::internal::files::{CHECKPOINTS, Condition, LogState, Needs, dir_lock, has_broker_files};
 use kseg_log::internal::inspect::gap::{Gap, GapStatus, Marks};
 use kseg_log::internal::inspect::{
     FolderStamps, LEFT_OVER, Offloaded, Result, evidence, gap, is_rolling_log, own_cleaned_end,
@@ -169,9 +169,10 @@ impl<'a> Partition<'a> {
             };
             let key = partition.key.as_ref().filter(|key| !has_lost_start(key));
             // In place of a damaged manifest, a claim is inferred from the very files that are being checked.
-            let claim = key
-                .and_then(|key| directory.snapshot.recorded_claim(key))
-                .filter(|claim| claim.segments.is_some() || !directory.snapshot.stored.is_damaged);
+            let claim = key.and_then(|key| directory.snapshot.recorded_claim(key)).filter(|claim| {
+                claim.segments.is_some()
+                    || !matches!(directory.snapshot.stored.condition, Condition::Lost | Condition::Older)
+            });
             let start = known_start.max(claim.map_or(Offset::ZERO, |claim| claim.offsets.start));
             let offsets = start.get().max(partition.log_start)..first;
             let is_claimed = partition.is_claimed(&offsets);
@@ -581,7 +582,7 @@ impl<'a> Partition<'a> {
         let snapshot = &self.directory.snapshot;
         let Some(key) = &self.key else { return false };
         // Retention on a full disk empties the manifest, and cannot update the leader epochs.
-        let Some(segment) = segment else { return snapshot.stored.is_cleared };
+        let Some(segment) = segment else { return snapshot.stored.condition == Condition::Cleared };
 
         let base = Offset::new(self.segments[segment].0);
         let size = self.backend.names().stat(&self.path(segment)).ok().flatten().map(|stat| stat.len);
@@ -597,7 +598,8 @@ impl<'a> Partition<'a> {
             let mut covered = claims.iter().filter(|claim| (base..next).contains(&claim.offsets.start));
             end < next && covered.any(|claim| claim.offsets.start > base || size < Some(claim.size))
         });
-        (is_as_written || is_swapped || snapshot.stored.is_cleared) && !self.directory.is_uncompacted(key)
+        (is_as_written || is_swapped || snapshot.stored.condition == Condition::Cleared)
+            && !self.directory.is_uncompacted(key)
     }
 
     /// Reads the synced end of a log without a data directory.
@@ -688,7 +690,8 @@ impl<'a> Partition<'a> {
                 report.add(Finding { line, entry_topic, ..finding }.error_if(is_durable));
 
                 // A store's manifest shows whether such records were ever synced.
-                let is_evidence = is_durable || !self.directory.snapshot.stored.is_sealed;
+                let is_evidence =
+                    is_durable || self.directory.snapshot.stored.condition != Condition::Current;
                 later.extend((offset > end && is_evidence).then_some(offset));
             }
         }

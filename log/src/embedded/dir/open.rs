@@ -16,7 +16,7 @@ use crate::embedded::dir_shared::resume::ResumePoints;
 use crate::embedded::journal::SharedJournal;
 use crate::error::Result;
 use crate::files::dir_lock;
-use crate::files::manifest::{ManifestWriter, Stored};
+use crate::files::manifest::{Condition, ManifestWriter, Stored};
 use crate::inspect::read_only::remains::Inspector;
 use crate::inspect::read_only::snapshot::{DirSnapshot, DirState};
 use crate::kafka::config::has_broker_files;
@@ -86,6 +86,7 @@ pub(crate) struct StoreFiles {
     has_marker: bool,
     had_altered_topics: bool,
     had_journal: bool,
+    may_have_had_journal: bool,
     was_live_copy: bool,
     trusts_folders: bool,
 }
@@ -109,6 +110,7 @@ impl StoreFiles {
         Ok(StoreFiles {
             had_journal: snapshot.entries()?.iter().any(is_of_journal),
             has_marker,
+            may_have_had_journal: snapshot.may_have_had_journal,
             had_altered_topics: snapshot.has_altered_topics(),
             was_live_copy: snapshot.state() == DirState::CopyOfOpen,
             trusts_folders: is_only_copy && has_marker && trusts_folders(&snapshot.stored),
@@ -131,11 +133,17 @@ impl StoreFiles {
         settings: DirSettings,
         errors: &BackgroundErrors,
     ) -> (DirStore, Arc<DirShared>) {
-        let StoreFiles { stored, has_marker, had_altered_topics, had_journal, was_live_copy, trusts_folders } =
-            self;
-        let was_sealed = stored.is_sealed;
-        let may_have_had_journal = stored.may_have_had_journal;
-        let had_damaged_manifest = stored.is_damaged && stored.manifest.is_store;
+        let StoreFiles {
+            stored,
+            has_marker,
+            had_altered_topics,
+            had_journal,
+            may_have_had_journal,
+            was_live_copy,
+            trusts_folders,
+        } = self;
+        let was_sealed = stored.condition == Condition::Current;
+        let had_damaged_manifest = stored.condition.is_damaged() && stored.manifest.is_store;
 
         let manifest = ManifestWriter::new(options.backend.clone(), path, stored, has_marker);
         let manifest = Arc::new(if settings.mode == Mode::Unreplicated {

@@ -25,7 +25,7 @@ use crate::embedded::dir_shared::resume::{ClosedLog, Due, Entry, Key, Table, rec
 use crate::embedded::partition::resume::UnsyncedPoint;
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
-use crate::files::manifest::Stored;
+use crate::files::manifest::{Condition, Stored};
 use crate::files::offloaded::Offloaded;
 use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::partition::Log;
@@ -102,7 +102,7 @@ impl LogDir {
 
 /// Returns whether a store with this manifest is opened without a visit to its folders, if it was closed cleanly.
 pub(super) fn trusts_folders(stored: &Stored) -> bool {
-    stored.is_sealed && stored.manifest.partitions.len() > LISTED_PARTITIONS
+    stored.condition == Condition::Current && stored.manifest.partitions.len() > LISTED_PARTITIONS
 }
 
 impl DirInner {

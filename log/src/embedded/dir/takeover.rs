@@ -9,6 +9,7 @@ use kseg_io_backends::Backend;
 
 use crate::error::{Error, Result};
 use crate::files::config::topic_changes::ChangeLog;
+use crate::files::manifest::Condition;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::own_files::MANIFEST;
 
@@ -31,7 +32,7 @@ impl Takeover {
             return Ok(None);
         }
         let snapshot = DirSnapshot::read(backend, root)?;
-        if !snapshot.stored.is_sealed {
+        if snapshot.stored.condition != Condition::Current {
             return Ok(None);
         }
 

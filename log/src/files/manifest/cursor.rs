@@ -6,7 +6,7 @@ use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Backend, OpenHow};
 
 use super::codec::{self, HEADER_LEN};
-use super::{Manifest, PartitionClaim, Stored};
+use super::{Condition, Manifest, PartitionClaim, Stored};
 use crate::own_files::MANIFEST;
 
 const CHECKSUM_LEN: usize = 4;
@@ -25,7 +25,7 @@ pub(crate) struct ManifestCursor {
 impl ManifestCursor {
     /// Returns the position in `file` after its `stored` claims, if they are sealed.
     pub(crate) fn at_end(stored: &Stored, file: &[u8]) -> Option<ManifestCursor> {
-        if !stored.is_sealed {
+        if stored.condition != Condition::Current {
             return None;
         }
 
@@ -57,7 +57,7 @@ impl ManifestCursor {
         let earlier = Manifest { partitions: [(partition.clone(), claim)].into(), ..Manifest::default() };
         let bytes = [&codec::encode(self.sequence, &earlier), frames].concat();
         let stored = Stored::decode(root, Some(&bytes)).ok()?;
-        debug_assert!(stored.is_valid, "the first frame must match the format");
+        debug_assert!(stored.condition != Condition::Absent, "the first frame must match the format");
 
         if stored.sequence > self.sequence {
             self.advance(frames, stored.sequence)?;

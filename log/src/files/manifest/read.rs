@@ -16,24 +16,39 @@ use crate::own_files::MANIFEST;
 #[derive(Clone, Debug, Default)]
 pub struct Stored {
     pub manifest: Arc<Manifest>,
-    /// Whether only writers that maintain the manifest have opened the store since it was written.
-    pub is_sealed: bool,
-    /// Whether the file is missing, invalid or older than the store.
-    pub is_damaged: bool,
-    /// Whether the file could be decoded.
-    pub(crate) is_valid: bool,
-    /// Whether a writer has given up the claims on a full disk, except for the losses.
-    pub is_cleared: bool,
+    pub condition: Condition,
     /// Whether the directory has a `kseg-manifest.outdated`.
     pub(crate) has_outdated_file: bool,
-    /// Whether a store that was not closed has lost the only evidence of whether it had a journal.
-    pub(crate) may_have_had_journal: bool,
     /// The accepted losses that a truncation to the file's first frame keeps.
     pub(super) front_losses: Accepted,
     /// The highest sequence number in the file and the seal.
     pub(crate) sequence: u64,
     /// The length of the file, if it holds exactly `manifest`.
     pub(crate) len: Option<u64>,
+}
+
+/// The state of a manifest's file, which decides whether its claims apply.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Condition {
+    /// There is no file, and no sign that there was one.
+    #[default]
+    Absent,
+    /// The file is missing or cannot be decoded.
+    Lost,
+    /// The file is valid, but older than the store.
+    Older,
+    /// A writer has given up the claims on a full disk, except for the losses.
+    Cleared,
+    /// A writer that does not maintain the manifest may have opened the directory since.
+    Visited,
+    /// All claims apply.
+    Current,
+}
+
+impl Condition {
+    pub(crate) fn is_damaged(self) -> bool {
+        matches!(self, Condition::Lost | Condition::Older)
+    }
 }
 
 impl Stored {
@@ -44,23 +59,31 @@ impl Stored {
 
     /// Decodes the manifest of the directory `root`. A missing or invalid file gives an empty one.
     ///
+    /// Only the directory's other files can show that it is lost, older or current.
+    ///
     /// # Errors
     /// [`Error::InvalidArgument`] if a later release has written it.
     pub fn decode(root: &Path, file: Option<&[u8]>) -> Result<Stored> {
         let bytes = file.unwrap_or_default();
         refuse_newer(root, bytes)?;
 
-        let empty = Stored { is_cleared: bytes == codec::header(FORMAT_VERSION), ..Stored::default() };
-        let Some(decoded) = codec::decode(bytes) else { return Ok(empty) };
+        let Some(decoded) = codec::decode(bytes) else {
+            let is_cleared = bytes == codec::header(FORMAT_VERSION);
+            let condition = if is_cleared { Condition::Cleared } else { Condition::Absent };
+            return Ok(Stored { condition, ..Stored::default() });
+        };
         let front = if decoded.manifest.accepted.is_empty() { None } else { codec::front_losses(bytes) };
         Ok(Stored {
+            condition: if decoded.manifest.has_only_losses() {
+                Condition::Cleared
+            } else {
+                Condition::Visited
+            },
+            has_outdated_file: false,
             front_losses: front.unwrap_or_default().0,
-            is_cleared: decoded.manifest.has_only_losses(),
             manifest: Arc::new(decoded.manifest),
-            is_valid: true,
             sequence: decoded.sequence,
             len: (decoded.len == bytes.len()).then_some(decoded.len as u64),
-            ..empty
         })
     }
 
@@ -69,7 +92,11 @@ impl Stored {
         let empty = || Manifest { is_store: self.manifest.is_store, ..Manifest::default() };
         Stored {
             manifest: Arc::new(self.manifest.only_losses().unwrap_or_else(empty)),
-            is_cleared: self.is_cleared || self.is_valid,
+            condition: if self.condition == Condition::Absent {
+                Condition::Absent
+            } else {
+                Condition::Cleared
+            },
             len: None,
             ..self.clone()
         }

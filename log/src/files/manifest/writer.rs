@@ -460,6 +460,7 @@ mod tests {
     use kseg_io_backends::{Call, Fault, Faulty, MemoryBackend};
 
     use super::*;
+    use crate::files::manifest::Condition;
 
     const ROOT: &str = "/data";
 
@@ -522,7 +523,7 @@ mod tests {
 
         writer.withdraw(Change::DeletePartition(TopicPartition::new("a", 0))).unwrap();
 
-        assert!(stored(&disk).is_cleared);
+        assert!(stored(&disk).condition == Condition::Cleared);
         assert_eq!(topics_with_losses(&disk), ["a", "b"]);
     }
 

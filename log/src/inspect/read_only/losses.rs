@@ -485,7 +485,7 @@ impl DirSnapshot {
     /// Returns the loss of the journal, which can affect any partition.
     pub fn journal_loss(&self, backend: &dyn Backend) -> Result<Option<Loss>> {
         // A running store writes its manifest again.
-        if self.stored.may_have_had_journal && !dir_lock::is_locked(backend.names(), self.root()) {
+        if self.may_have_had_journal && !dir_lock::is_locked(backend.names(), self.root()) {
             return self.journal_loss_without_manifest(backend);
         }
 
@@ -502,7 +502,7 @@ impl DirSnapshot {
 
     /// Returns the loss of a journal that only a lost manifest may have claimed. The store must have no writer.
     pub fn journal_loss_without_manifest(&self, backend: &dyn Backend) -> Result<Option<Loss>> {
-        if self.stored.may_have_had_journal { of_unclaimed_journal(backend, self.root()) } else { Ok(None) }
+        if self.may_have_had_journal { of_unclaimed_journal(backend, self.root()) } else { Ok(None) }
     }
 
     /// Returns the lost or changed entries of topics.

@@ -27,7 +27,7 @@ use super::snapshot::{DirSnapshot, Stamp, log_start};
 use super::tail::{JournalView, Loaded, Polled};
 use crate::error::Error;
 use crate::files::dir_lock;
-use crate::files::manifest::PartitionClaim;
+use crate::files::manifest::{Condition, PartitionClaim};
 use crate::files::offset_checkpoint::CHECKPOINTS;
 use crate::files::partition_metadata::read_topic_id;
 use crate::files::state::LogState;
@@ -197,7 +197,7 @@ impl Partition {
 
     /// Returns the offset up to which a checkpoint now shows that the log was synced. A store has its manifest instead.
     pub(super) fn checkpointed_end(&self, layout: &Layout) -> Result<Option<Offset>, Error> {
-        if self.snapshot()?.is_some_and(|(snapshot, _)| snapshot.stored.is_sealed) {
+        if self.snapshot()?.is_some_and(|(snapshot, _)| snapshot.stored.condition == Condition::Current) {
             return Ok(None);
         }
 
@@ -381,7 +381,8 @@ impl Partition {
 
         // The checkpoints of a store can still describe a deleted topic.
         let snapshot = self.snapshot().map_err(ReadError::Log)?;
-        let is_store = snapshot.as_ref().is_some_and(|(snapshot, _)| snapshot.stored.is_sealed);
+        let is_store =
+            snapshot.as_ref().is_some_and(|(snapshot, _)| snapshot.stored.condition == Condition::Current);
         if let Some(end) =
             reached.filter(|&end| !is_store && end > layout.start() && self.topic_id() == topic_id)
         {

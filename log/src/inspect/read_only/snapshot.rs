@@ -28,7 +28,7 @@ pub use self::stamp::Stamp;
 use crate::error::Result;
 use crate::files::config::topic_changes::ChangeLog;
 use crate::files::config::topics_file::{Topic, Topics};
-use crate::files::manifest::{CopyManifest, PartitionClaim, Stored};
+use crate::files::manifest::{Condition, CopyManifest, PartitionClaim, Stored};
 use crate::kafka::topic_name::DirKind;
 use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
@@ -48,6 +48,8 @@ pub struct DirSnapshot {
     /// The manifest, without the claims that another writer may have made false.
     pub stored: Stored,
     state: DirState,
+    /// Whether a store that was not closed has lost the only evidence of whether it had a journal.
+    pub(crate) may_have_had_journal: bool,
     /// Whether claims come from Kafka's checkpoints if the manifest has no seal.
     infers: bool,
     /// The names of the folders that are [left over](copied).
@@ -153,16 +155,16 @@ impl DirSnapshot {
     /// Treats the directory as a store. Without a seal, the claims come from Kafka's checkpoints.
     pub fn assume_store(mut self, backend: &dyn Backend) -> Result<DirSnapshot> {
         self.infers = true;
-        if self.stored.is_sealed {
+        if self.stored.condition == Condition::Current {
             return Ok(self);
         }
 
         // A seal that did not fit leaves its file, which can also have a torn line or changes of topics. Another writer
         // would have removed that file.
-        let has_manifest = self.stored.is_valid && !self.stored.is_damaged;
+        let has_manifest = self.stored.condition == Condition::Visited;
         let has_seal_file = self.files.changes.get()?.is_some_and(|file| file.is_empty() || has_manifest);
-        let was_full = self.stored.is_cleared || has_seal_file;
-        let recorded = if was_full && !self.stored.is_damaged {
+        let was_full = self.stored.condition == Condition::Cleared || has_seal_file;
+        let recorded = if was_full && !self.stored.condition.is_damaged() {
             self.offsets_before_full_disk()?
         } else {
             BTreeMap::new()
@@ -271,7 +273,7 @@ impl DirSnapshot {
 
     /// Describes the manifest of a store if it is missing, invalid or too old.
     pub fn manifest_damage(&self) -> Option<&'static str> {
-        (self.stored.is_damaged && self.stored.manifest.is_store).then_some(
+        (self.stored.condition.is_damaged() && self.stored.manifest.is_store).then_some(
             "the file is missing, damaged or an older copy, so other losses may go unnoticed; the next open or \
              `kseg repair` rebuilds it",
         )
@@ -308,7 +310,7 @@ impl DirSnapshot {
 
     /// Returns the number of deleted topics, or `None` if the manifest may not know all topics.
     pub fn deletions(&self) -> Option<u64> {
-        self.stored.is_sealed.then_some(self.stored.manifest.deletions)
+        (self.stored.condition == Condition::Current).then_some(self.stored.manifest.deletions)
     }
 
     /// Returns whether this store has a record of deleting the topic `id`.

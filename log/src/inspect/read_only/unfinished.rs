@@ -34,6 +34,7 @@ use super::remains::find_pattern;
 use super::scanner::Scanner;
 use super::snapshot::DirSnapshot;
 use crate::files::dir_lock;
+use crate::files::manifest::Condition;
 use crate::files::state::LogState;
 use crate::inspect::read_only::remains::Pattern;
 use crate::kafka::topic_name::parse_dir_name;
@@ -91,7 +92,7 @@ fn folder_writer(backend: &dyn Backend, segment: &BufferedFile, offset: Offset) 
         if dir_lock::is_locked(names, root) {
             let snapshot = DirSnapshot::load(backend, root).ok()?;
             // A store of an earlier release does not lock its segments, whatever its backend.
-            if snapshot.stored.is_sealed {
+            if snapshot.stored.condition == Condition::Current {
                 return (snapshot.durable_end(&partition) <= Some(offset)).then_some(WriteOrder::Any);
             }
             return (snapshot.checkpointed(RECOVERY_POINTS, &partition) <= Some(offset)).then_some(order);

@@ -27,7 +27,7 @@ use super::{DirSnapshot, DirState, Folder, FolderState, Stamp};
 use crate::error::{Error, Result};
 use crate::files::config::seal;
 use crate::files::config::topic_changes::ChangeLog;
-use crate::files::manifest::{CopyManifest, Manifest, PartitionClaim, Stored, TopicClaim};
+use crate::files::manifest::{Condition, CopyManifest, Manifest, PartitionClaim, Stored, TopicClaim};
 use crate::files::partition_metadata::read_topic_id;
 use crate::inspect::read_only::lone::has_own_checkpoint;
 use crate::inspect::read_only::losses::list;
@@ -101,7 +101,7 @@ impl DirSnapshot {
         let end = self.checkpointed(RECOVERY_POINTS, partition);
         let claim = self.closed_manifest().and_then(|manifest| manifest.partitions.get(partition));
         if let Some(claim) = claim.and_then(|claim| if_final(claim, start, end.unwrap_or_default()))
-            && (self.stored.is_sealed || end == Some(claim.offsets.end))
+            && (self.stored.condition == Condition::Current || end == Some(claim.offsets.end))
         {
             return Some(claim.clone());
         }
@@ -113,14 +113,14 @@ impl DirSnapshot {
 
     /// Returns the manifest of a closed store. It is older than its seal after a copy that has left out the hidden marker.
     fn closed_manifest(&self) -> Option<&Manifest> {
-        let Stored { manifest, is_sealed, is_damaged, is_valid, .. } = &self.stored;
+        let Stored { manifest, condition, .. } = &self.stored;
         if !self.is_closed() || !manifest.is_store {
             return None;
         }
-        if *is_damaged && *is_valid {
+        if *condition == Condition::Older {
             return self.files.manifest().ok().map(|stored| &*stored.manifest);
         }
-        is_sealed.then_some(manifest)
+        (*condition == Condition::Current).then_some(manifest)
     }
 
     /// Returns whether the directory is closed, and shows signs that its files were copied to where they are.
@@ -138,7 +138,7 @@ impl DirSnapshot {
         let is_overwritten = self.stored.manifest.is_store && has_later_manifest;
 
         self.state == DirState::CopyOverOpen
-            || self.stored.is_damaged
+            || self.stored.condition.is_damaged()
             || has_preserved_time(marker)
             || is_overwritten
             || is_unopened_backup
@@ -146,8 +146,8 @@ impl DirSnapshot {
 
     /// Returns whether the directory has the unfinished work of a later run, whose shutdown has removed `kseg-topics.changes`.
     fn has_later_closed_run(&self, backend: &dyn Backend) -> Result<bool> {
-        let Stored { manifest, is_sealed, sequence, .. } = &self.stored;
-        let is_final = *is_sealed && seal::parse(self.marker(), &[]) == Some(*sequence);
+        let Stored { manifest, condition, sequence, .. } = &self.stored;
+        let is_final = *condition == Condition::Current && seal::parse(self.marker(), &[]) == Some(*sequence);
         if self.state != DirState::Closed || !is_final || !self.may_be_copied() {
             return Ok(false);
         }
@@ -201,16 +201,20 @@ impl DirSnapshot {
         let partition = &folder.partition;
         let is_checkpointed = self.checkpointed(RECOVERY_POINTS, partition).is_some();
         let is_registered = match manifest.topics.get(&partition.topic) {
-            _ if !self.stored.is_sealed => valid_topics(&self.files)?.0.contains_key(&partition.topic),
+            _ if self.stored.condition != Condition::Current => {
+                valid_topics(&self.files)?.0.contains_key(&partition.topic)
+            }
             Some(TopicClaim::Exact(topic)) => partition.partition < topic.partitions,
             claim => claim.is_some(),
         };
-        if manifest.partitions.contains_key(partition) || (is_checkpointed && !self.stored.is_sealed) {
+        if manifest.partitions.contains_key(partition)
+            || (is_checkpointed && self.stored.condition != Condition::Current)
+        {
             return Ok(false);
         }
         if is_registered {
             // The creation of such a partition has failed in the closed state, so its records are from another moment.
-            let is_unfinished = self.stored.is_sealed && !is_checkpointed;
+            let is_unfinished = self.stored.condition == Condition::Current && !is_checkpointed;
             return Ok(is_unfinished && has_had_records(backend, &folder.path)?);
         }
 

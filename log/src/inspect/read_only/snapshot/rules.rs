@@ -20,6 +20,7 @@ use crate::files::config::hidden_encodings::is_altered;
 use crate::files::config::seal;
 use crate::files::config::topic_changes::ChangeLog;
 use crate::files::config::topics_file::{Topic, Topics};
+use crate::files::manifest::Condition::{Absent, Cleared, Current, Lost, Older, Visited};
 use crate::files::manifest::{Manifest, PartitionClaim, TopicClaim};
 use crate::kafka::config::is_broker_dir;
 use crate::kafka::topic_name::{DirKind, check_topic_name, parse_dir_name};
@@ -42,20 +43,21 @@ pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {
     };
     stored.has_outdated_file = files.has(OUTDATED_MANIFEST);
 
-    let is_current = stored.is_valid && Some(stored.sequence) >= seal;
-    let is_final = marker.is_some() && Some(stored.sequence) == seal;
-    stored.is_damaged =
-        (files.manifest.get()?.is_some() || seal.is_some()) && !is_current && !stored.is_cleared;
-    stored.sequence = stored.sequence.max(seal.unwrap_or(0));
-
     let was_store = stored.manifest.is_store || seal.is_some() || files.has(STORE_ID);
     let is_store = was_store && !is_broker_dir(|name| Ok(files.has(name)), marker)?;
-    stored.is_sealed = is_store
-        && is_current
-        && !stored.is_cleared
-        && (seal.is_some() || has_lost_seal(&files, &stored.manifest)?);
+    let has_reached_seal = Some(stored.sequence) >= seal;
+    let is_final = marker.is_some() && Some(stored.sequence) == seal;
 
-    if was_store && !stored.is_sealed {
+    stored.condition = match stored.condition {
+        Absent if files.manifest.get()?.is_some() || seal.is_some() => Lost,
+        Visited if !has_reached_seal => Older,
+        Visited if is_store && (seal.is_some() || has_lost_seal(&files, &stored.manifest)?) => Current,
+        decoded => decoded,
+    };
+    stored.sequence = stored.sequence.max(seal.unwrap_or(0));
+
+    if was_store && stored.condition != Current {
+        let is_current = matches!(stored.condition, Visited | Cleared) && has_reached_seal;
         let manifest = Arc::make_mut(&mut stored.manifest);
         let keeps_losses = is_store && is_current && !manifest.unresolved.is_empty();
         manifest.drop_claims(if keeps_losses { Some(valid_topics(&files)?) } else { None });
@@ -63,7 +65,7 @@ pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {
         if !is_store || !is_current {
             manifest.drop_journal();
         }
-        if stored.is_damaged || stored.is_cleared {
+        if matches!(stored.condition, Lost | Older | Cleared) {
             manifest.restart_deletions();
         }
         stored.len = None;
@@ -72,13 +74,15 @@ pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {
     let identities = ChangeLog::parse_identity(changes).zip(files.listing.stamp.identity());
     let is_copy = is_store && identities.is_some_and(|(original, own)| original != own);
     // The manifest of a copy can be older than its seal.
-    let is_lost = stored.is_damaged && !(is_copy && stored.is_valid);
-    stored.may_have_had_journal = is_store && is_lost && marker.is_none();
+    let is_lost = stored.condition == Lost || (stored.condition == Older && !is_copy);
+    let may_have_had_journal = is_store && is_lost && marker.is_none();
 
     let state = match marker {
         None if is_copy => DirState::CopyOfOpen,
         None => DirState::Open,
-        Some(_) if is_final && stored.is_sealed && (is_copy || has_other_run(&files, &stored)?) => {
+        Some(_)
+            if is_final && stored.condition == Current && (is_copy || has_other_run(&files, &stored)?) =>
+        {
             DirState::CopyOverOpen
         }
         Some(_) => DirState::Closed,
@@ -87,6 +91,7 @@ pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {
         files: Arc::new(files),
         stored,
         state,
+        may_have_had_journal,
         infers: false,
         left_over_folders: Arc::default(),
     })
@@ -128,7 +133,7 @@ impl DirSnapshot {
     pub fn has_altered_topics(&self) -> bool {
         let stored = &self.stored;
         stored.manifest.is_store
-            && (stored.is_valid || stored.is_cleared)
+            && !matches!(stored.condition, Absent | Lost)
             && self.files.topics.get().is_ok_and(|file| file.is_some_and(is_altered))
     }
 
@@ -203,7 +208,8 @@ impl DirSnapshot {
     /// Such a claim can explain a gap. It cannot prove a loss, because an earlier release removes the seal too.
     pub fn recorded_claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
         let stored = &self.stored;
-        if stored.is_sealed || stored.is_damaged || !stored.manifest.is_store || self.is_closed() {
+        if matches!(stored.condition, Current | Lost | Older) || !stored.manifest.is_store || self.is_closed()
+        {
             return self.claim(partition);
         }
 

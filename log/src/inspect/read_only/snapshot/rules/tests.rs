@@ -4,7 +4,7 @@ use kseg_format::metadata_files::CleanShutdown;
 use kseg_io_backends::{Backend, Call, Faulty, MemoryBackend};
 
 use super::*;
-use crate::files::manifest::CopyManifest;
+use crate::files::manifest::{Condition, CopyManifest};
 use crate::own_files::{MANIFEST, TOPIC_CHANGES, TOPICS};
 
 const ID: &str = "Vb0Tcq3IRd2gqDXp4Fh9zA";
@@ -52,7 +52,7 @@ fn a_manifest_that_is_outdated_during_its_read_is_not_damaged() {
 
     let snapshot = DirSnapshot::read(&reader, Path::new("/")).unwrap();
 
-    assert_eq!((snapshot.manifest_damage(), snapshot.stored.is_cleared), (None, true));
+    assert_eq!((snapshot.manifest_damage(), snapshot.stored.condition == Condition::Cleared), (None, true));
 }
 
 #[test]
