@@ -23,7 +23,7 @@ use kseg_format::{Batch, BatchHeader, BatchMut, DecodeError, Expected, Found, Of
 use kseg_io_backends::internal::DirAnchor;
 use kseg_io_backends::{Backend, Held, Verdict};
 
-use self::checkpoint::{Checkpoint, Claim};
+use self::checkpoint::{Claim, ClaimFile};
 use self::cursor::{Cursor, Cursors};
 use self::directory::Listing;
 use self::left_over::LeftOver;
@@ -70,7 +70,7 @@ pub struct RollingLog {
     is_resume_point_due: bool,
     /// The durable contents of the log, once the name of the active segment is durable.
     claim: Claim,
-    checkpoint: Checkpoint,
+    checkpoint: ClaimFile,
     cursors: Cursors,
     /// Declared last, so that it is released after the files.
     _lock: Box<dyn Held>,
@@ -124,7 +124,7 @@ impl RollingLog {
         losses::check(&*backend, dir, &listing, found.as_ref())?;
         if let (Some(claim), false) = (found, left_over.is_empty()) {
             // After a failed sync, an earlier claim to these segments may still be the durable one.
-            Checkpoint::open(&backend, dir)?.lower(claim)?;
+            ClaimFile::open(&backend, dir)?.lower(claim)?;
         }
         let set_aside = left_over.set_aside(&*backend, dir)?;
 
@@ -151,7 +151,7 @@ impl RollingLog {
         };
 
         let claim = Claim { resume, ..Claim::new(&sealed, &active, active.size(), next_offset) };
-        let mut checkpoint = Checkpoint::open(&backend, dir)?;
+        let mut checkpoint = ClaimFile::open(&backend, dir)?;
         let is_active_claimed = match found == Some(claim) {
             // The roll to an empty segment may have failed to sync its claim.
             true => active.size() > 0 || sealed.is_empty(),

@@ -140,15 +140,15 @@ pub(super) fn read(names: &dyn Namespace, dir: &Path) -> Result<Option<Claim>> {
 
 /// The writer of the file.
 #[derive(Debug)]
-pub(super) struct Checkpoint {
+pub(super) struct ClaimFile {
     file: SlotFile,
     /// The claim in the file, if it is known.
     written: Option<Claim>,
 }
 
-impl Checkpoint {
+impl ClaimFile {
     /// Reads the file. This changes nothing, unless something far too large has taken its place.
-    pub(super) fn open(backend: &Arc<dyn Backend>, dir: &Path) -> Result<Checkpoint> {
+    pub(super) fn open(backend: &Arc<dyn Backend>, dir: &Path) -> Result<ClaimFile> {
         let open = || SlotFile::open(Arc::clone(backend), dir.join(NAME));
         let (file, slots) = match open() {
             Err(error) if error.kind() == ErrorKind::FileTooLarge => {
@@ -157,7 +157,7 @@ impl Checkpoint {
             }
             opened => opened?,
         };
-        Ok(Checkpoint { file, written: Claim::from_slots(slots, dir)? })
+        Ok(ClaimFile { file, written: Claim::from_slots(slots, dir)? })
     }
 
     /// Records a claim that only adds to the previous one, without a sync. On a full disk, that one can stay.

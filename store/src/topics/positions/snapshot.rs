@@ -5,9 +5,9 @@
 //! Concurrent notices share one more sync.
 //!
 //! A maintenance check appends an *update* with the changed positions, which supersedes the earlier notices. It then commits
-//! the update by writing the file's length to the *seal*. Otherwise a shortened file would pass as an older, complete one.
+//! the update by writing the file's length to the *length field*. Otherwise a shortened file would pass as an older, complete one.
 //!
-//! The keys of updates and of the seal belong to no topic.
+//! The keys of updates and of the length field belong to no topic.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -20,8 +20,8 @@ use crate::write::queue::Queue;
 use crate::write::save::Table;
 use crate::{Backend, Error, Result};
 
-/// The start of the seal's key. As a key of the first table, it means that a seal follows.
-const SEAL: &str = "#";
+/// The start of the length field's key. As a key of the first table, it means that a length field follows.
+const LENGTH: &str = "#";
 
 // The marks before the keys of an update.
 const SAVED: char = '=';
@@ -40,8 +40,8 @@ pub(crate) struct Snapshot {
     pub(crate) notices: Vec<Notice>,
     pub(crate) doubts: Table,
     pub(super) len: u64,
-    /// The position of the seal. Release 0.1.2 writes none.
-    pub(super) seal_at: Option<u64>,
+    /// The position of the length field. Release 0.1.2 writes none.
+    pub(super) length_at: Option<u64>,
     pub(super) has_updates: bool,
 }
 
@@ -67,11 +67,11 @@ impl Snapshot {
         let (end, table, mut rest) = parse(bytes)?;
         let mut snapshot = Snapshot { end, table, ..Snapshot::default() };
 
-        let mut sealed_len = Some(0);
-        if snapshot.table.remove(SEAL).is_some() {
-            snapshot.seal_at = Some(position_of(rest));
-            sealed_len = parse_seal(rest);
-            rest = rest.get(print_seal(0).len()..)?;
+        let mut valid_len = Some(0);
+        if snapshot.table.remove(LENGTH).is_some() {
+            snapshot.length_at = Some(position_of(rest));
+            valid_len = parse_length(rest);
+            rest = rest.get(print_length(0).len()..)?;
         }
 
         while let Some((number, table, after)) = parse(rest) {
@@ -80,7 +80,7 @@ impl Snapshot {
                 snapshot.doubts = table;
             } else if !is_update {
                 snapshot.notices.push(Notice { from: number, table });
-            } else if sealed_len.is_none_or(|len| position_of(after) <= len) {
+            } else if valid_len.is_none_or(|len| position_of(after) <= len) {
                 snapshot.apply(number, table);
             } else {
                 break;
@@ -89,8 +89,8 @@ impl Snapshot {
         }
         snapshot.len = position_of(rest);
 
-        // A crash can tear the seal only after its update is durable.
-        let is_complete = sealed_len.map_or(snapshot.has_updates, |len| snapshot.len >= len);
+        // A crash can tear the length field only after its update is durable.
+        let is_complete = valid_len.map_or(snapshot.has_updates, |len| snapshot.len >= len);
         is_complete.then_some(snapshot)
     }
 
@@ -127,22 +127,22 @@ impl Snapshot {
     }
 }
 
-/// Returns the first table with its seal, and the position of that seal.
+/// Returns the first table with its length field, and the position of that length field.
 pub(super) fn print_start(end: u64, mut table: Table) -> (String, u64) {
-    table.insert(SEAL.to_owned(), 0);
+    table.insert(LENGTH.to_owned(), 0);
     let text = print(end, &table);
-    let seal_at = text.len() as u64;
-    (text + &print_seal(0), seal_at)
+    let length_at = text.len() as u64;
+    (text + &print_length(0), length_at)
 }
 
-/// Returns the seal for the first `len` bytes. All seals have the same size.
-pub(super) fn print_seal(len: u64) -> String {
-    print(0, &Table::from([(format!("{SEAL}{len:020}"), 0)]))
+/// Returns the length field for the first `len` bytes. All such fields have the same size.
+pub(super) fn print_length(len: u64) -> String {
+    print(0, &Table::from([(format!("{LENGTH}{len:020}"), 0)]))
 }
 
-fn parse_seal(bytes: &[u8]) -> Option<u64> {
+fn parse_length(bytes: &[u8]) -> Option<u64> {
     let (_, table, _) = parse(bytes)?;
-    table.keys().next()?.strip_prefix(SEAL)?.parse().ok()
+    table.keys().next()?.strip_prefix(LENGTH)?.parse().ok()
 }
 
 /// Returns an update with the state of the `changed` keys.

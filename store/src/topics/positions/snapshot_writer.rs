@@ -11,7 +11,7 @@ use kseg_log::internal::own_files::POSITIONS_SNAPSHOT;
 use super::Doubts;
 use super::encoding::FILE_LIMIT;
 use super::encoding::print;
-use super::snapshot::{Snapshot, end_offset, print_doubts, print_seal, print_start, print_update};
+use super::snapshot::{Snapshot, end_offset, print_doubts, print_length, print_start, print_update};
 use crate::sync::{Mutex, OnceLock};
 use crate::topics::catalog::Catalog;
 use crate::write::queue::Queue;
@@ -39,8 +39,8 @@ impl Announcement {
 pub(crate) struct SnapshotWriter {
     /// The length of the valid contents, if there are any.
     len: Option<u64>,
-    /// The position of the seal, if the file can take updates.
-    seal_at: Option<u64>,
+    /// The position of the length field, if the file can take updates.
+    length_at: Option<u64>,
     /// The length of the file when it was last replaced.
     initial_len: u64,
     has_updates: bool,
@@ -70,16 +70,16 @@ impl SnapshotWriter {
         self.is_stale = !is_current && saved.is_ok();
         self.has_doubts = found.doubts == self.doubts.lock().positions;
 
-        if is_current && self.has_doubts && !found.has_updates && found.seal_at.is_some() {
+        if is_current && self.has_doubts && !found.has_updates && found.length_at.is_some() {
             self.current_at = Some(end);
-            self.seal_at = found.seal_at;
+            self.length_at = found.length_at;
             self.initial_len = found.len;
         }
     }
 
     /// Makes the next update leave a file that has all positions in its first table.
     pub(crate) fn end_updates(&mut self) {
-        self.seal_at = None;
+        self.length_at = None;
         if self.has_updates {
             self.current_at = None;
         }
@@ -148,7 +148,7 @@ impl SnapshotWriter {
         changed: &BTreeSet<String>,
         notices: &str,
     ) -> Result<bool, IoError> {
-        let Some(seal_at) = self.seal_at else { return Ok(false) };
+        let Some(length_at) = self.length_at else { return Ok(false) };
         let Some(len) = self.len else { return Ok(false) };
         debug_assert!(self.has_doubts && !self.is_stale, "the file lacks only the changed keys");
 
@@ -163,18 +163,18 @@ impl SnapshotWriter {
             print_update(end, changed, table, doubts) + notices
         };
 
-        let sealed_len = len + text.len() as u64;
-        if sealed_len > 2 * self.initial_len + SLACK_BYTES || !self.append(catalog, &text)? {
+        let valid_len = len + text.len() as u64;
+        if valid_len > 2 * self.initial_len + SLACK_BYTES || !self.append(catalog, &text)? {
             return Ok(false);
         }
 
-        // A reader stops at an unsealed update, so no notice may follow one.
+        // A reader stops at an update beyond the length, so no notice may follow one.
         self.len = None;
-        if !write_at(catalog, seal_at, &print_seal(sealed_len))? {
+        if !write_at(catalog, length_at, &print_length(valid_len))? {
             return Ok(false);
         }
 
-        self.len = Some(sealed_len);
+        self.len = Some(valid_len);
         self.has_updates = true;
         Ok(true)
     }
@@ -184,7 +184,7 @@ impl SnapshotWriter {
         let Ok(table) = saved.lock().clone() else { return Ok(()) };
         self.doubts.lock().positions.retain(|key, position| table.get(key) == Some(position));
         let doubts = print_doubts(&self.doubts.lock().positions);
-        let (start, seal_at) = print_start(end, table);
+        let (start, length_at) = print_start(end, table);
         let text = start + &doubts + notices;
 
         self.len = None;
@@ -195,7 +195,7 @@ impl SnapshotWriter {
         )?;
 
         self.len = Some(text.len() as u64);
-        self.seal_at = Some(seal_at);
+        self.length_at = Some(length_at);
         self.initial_len = text.len() as u64;
         self.has_updates = false;
         self.is_stale = false;
@@ -207,7 +207,7 @@ impl SnapshotWriter {
     /// Works like [`update`](Self::update) without trusting the file.
     pub(crate) fn rewrite(&mut self, catalog: &Catalog, queue: &Arc<Queue>, saved: &Saved) -> Result<()> {
         self.current_at = None;
-        self.seal_at = None;
+        self.length_at = None;
         self.update(catalog, queue, saved)
     }
 
