@@ -4,8 +4,7 @@
 //! folder would make every open pay for all topics. Only the first partition is opened with its topic; see [`slot`](super::slot).
 //!
 //! Up to 64 partitions, the store's open compares the names and sizes of the files, and opens the topics with retention or compaction.
-//! `Topic::partitions`, `topic_async`, a change of settings, a backup, retention and compaction open all partitions of a topic. So does
-//! `Store::topic` with `truncate_corrupt`.
+//! `Topic::partitions`, `topic_async`, a change of settings, a backup, retention and compaction open all partitions of a topic.
 //!
 //! The call that opens a partition returns any error in its files. If that is the first partition, or one that the store's open has
 //! checked, the whole topic is unavailable. Otherwise the other partitions keep working. A repair on first use is a background error.

@@ -50,7 +50,7 @@ use crate::files::manifest::Change;
 use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::files::parked;
 use crate::files::partition_metadata::read_topic_id;
-use crate::inspect::read_only::journal::{Damage, Summary, lost_chunks, take_valid_chunk};
+use crate::inspect::read_only::journal::{Damage, lost_chunks, take_valid_chunk};
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::dir::checkpoints::Offsets;
 use crate::kafka::dir::{DirInner, LogDir};

@@ -73,11 +73,6 @@ impl Inspector {
         Ok(summary.coverage(&*self.backend, folder)?.cloned().unwrap_or_default())
     }
 
-    /// Returns the offset of the latest deletion in `folder`, which may not have been replayed yet.
-    pub(crate) fn deleted_before(&self, folder: &Path) -> crate::Result<Offset> {
-        super::offloaded::deleted_before(&*self.backend, folder)
-    }
-
     /// Returns the offset from which the journal has all records of `folder`, or 0 if it has none.
     pub(crate) fn replay_start(&self, folder: &Path) -> Result<Offset, IoError> {
         Ok(self.coverage(folder)?.last_run().start)

@@ -10,7 +10,6 @@ use kseg_io_backends::{OpenHow, Verdict};
 use kseg_segment::{FileKind, Segment, Suffix, file_name};
 use tracing::info;
 
-use crate::embedded::hooks;
 use crate::error::{Error, PolicyReason, Result};
 use crate::files::offloaded::Offloaded;
 use crate::kafka::partition::background::Deferred;

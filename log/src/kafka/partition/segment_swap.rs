@@ -33,7 +33,6 @@ use kseg_format::transaction_index::AbortedTransaction;
 use kseg_format::{Offset, ProducerEpoch, ProducerId};
 use kseg_segment::{FileKind, Finished, Replacement, Segment, Suffix, file_name};
 
-use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::files::segment_names::parse_padded_name;
 use crate::files::swap_list::{SwapList, list_name, parse_list_name};
