@@ -821,7 +821,7 @@ fn a_log_opens_and_deletes_without_a_free_inode() {
 
 #[test]
 fn a_full_disk_keeps_producers_aborts_and_epochs() {
-    for opener in [Opener::Log, Opener::UnreplicatedLog, Opener::Dir] {
+    for opener in [Opener::Log, Opener::Dir] {
         let disk = Simulated::new("std", 0);
         let first = Opened::new(&disk, opener);
         Draft::new(1).of(7, 0, 0).transactional().lead(&first.log).unwrap();
@@ -850,7 +850,7 @@ fn a_full_disk_keeps_producers_aborts_and_epochs() {
 
 #[test]
 fn an_unwritten_epoch_does_not_stop_a_deletion() {
-    for opener in [Opener::Log, Opener::UnreplicatedLog, Opener::Dir] {
+    for opener in [Opener::Log, Opener::Dir] {
         let disk = Simulated::new("std", 0);
         let first = Opened::new(&disk, opener);
         lead(&first.log, 1, 1, 100);

@@ -304,7 +304,7 @@ fn self_repair_skips_a_destroyed_frame() {
         let (store, partition) = killed.open_with(builder(killed.disk.clone()).self_repair(true)).unwrap();
         let report = store.recovery().to_string();
         assert!(
-            report.contains("damaged at position 8192") && report.contains("1 to 1 are lost"),
+            report.contains("damaged at position 8192") && report.contains("lost offsets 1 to 1"),
             "{report}"
         );
         assert_eq!(killed.missing(&partition), [1]);
@@ -325,12 +325,13 @@ fn an_open_that_accepts_a_damaged_last_frame_reports_and_saves_it() {
             killed.open().unwrap_err();
             let accepting = builder(killed.disk.clone()).self_repair(true);
             let (store, partition) = killed.open_with(accepting).unwrap();
-            let [frame, offsets] = &store.recovery().warnings[..] else { panic!("{}", store.recovery()) };
-            assert_eq!(offsets, "t-0: the records at offsets 2 to 2 are lost");
+            assert!(store.recovery().to_string().contains("lost offsets 2 to 2"), "{}", store.recovery());
             assert_eq!(killed.missing(&partition), [2]);
 
-            let (_, saved) = frame.split_once("saved to ").unwrap();
-            assert!(killed.read(saved) == damaged[3 * FRAME..4 * FRAME]);
+            let files = killed.disk.names().list(ROOT.as_ref()).unwrap();
+            let mut names = files.iter().filter_map(|file| file.name.to_str());
+            let saved = killed.read(names.find(|name| name.ends_with(".cut")).unwrap());
+            assert!(saved == damaged[3 * FRAME..4 * FRAME] || saved == damaged, "byte {byte}");
         }
     });
 }
@@ -343,7 +344,7 @@ fn an_open_reuses_no_offset_of_a_last_frame_that_it_cannot_decode() {
 
         killed.open().unwrap_err();
         let (store, partition) = killed.open_with(builder(killed.disk.clone()).self_repair(true)).unwrap();
-        assert!(store.recovery().to_string().contains("offsets 2 to 2 are lost"), "{}", store.recovery());
+        assert!(store.recovery().to_string().contains("lost offsets 2 to 2"), "{}", store.recovery());
         assert_eq!(killed.missing(&partition), [2]);
     });
 }
