@@ -583,6 +583,8 @@ pub struct FileCaps {
     /// The disk whose threads do the file's background work.
     pub(crate) disk: DiskId,
     pub(crate) address: Address,
+    /// The device and inode number of the descriptor, if they are known without a system call.
+    pub(crate) inode: Option<(u64, u64)>,
 }
 
 /// The identity of an open file of the memory engine. It is no capability, so comparisons ignore it.
@@ -621,6 +623,7 @@ impl DiskId {
 impl FileCaps {
     /// No optional capabilities.
     pub const NONE: FileCaps = FileCaps {
+        inode: None,
         write_through: false,
         descriptor: false,
         parallel_append: false,

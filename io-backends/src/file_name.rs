@@ -15,7 +15,9 @@ pub struct FileIdentity(Option<(u64, u64)>);
 impl FileIdentity {
     /// Returns the identity of `file`, which is valid while that is open.
     pub fn of(file: &dyn RawFile) -> FileIdentity {
-        FileIdentity(file.as_fd().and_then(|descriptor| inode_of(descriptor).ok()))
+        FileIdentity(
+            file.as_fd().and_then(|descriptor| file.caps().inode.or_else(|| inode_of(descriptor).ok())),
+        )
     }
 
     /// Fails if `path` is known not to lead to the file any more. Without a descriptor, only a missing name is noticed.

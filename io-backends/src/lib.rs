@@ -123,8 +123,8 @@
 //!
 //! - With `uring` and `+direct`, the end of a file that is being written can have holes. Readers use the writer's locks to distinguish an
 //!   unfinished batch from damage, which works only on Linux.
-//! - Another program can rename or delete a locked directory and create a new one. On Linux, kseg keeps using the original, so `strace`
-//!   shows paths under `/proc/thread-self/fd/N`. Elsewhere or without `/proc`, calls fail instead, but can miss a change just before them.
+//! - Another program can rename or delete a locked directory and create a new one. On Linux, kseg keeps using the original.
+//!   Elsewhere, calls fail instead, but can miss a change just before them.
 //! - Truncating a mapped file without this crate raises `SIGBUS`, and overwriting the bytes of a `map_view` is undefined behavior.
 //! - A new file takes its owner, group and mode from the file that it replaces, from similar files in its directory, or else from the
 //!   directory. Only a privileged process can set the owner. ACLs are not copied.

@@ -18,6 +18,7 @@ pub(crate) mod file_sync;
 pub(crate) mod file_system;
 pub(crate) mod inode;
 pub(crate) mod limits;
+pub(crate) mod located;
 pub(crate) mod lock;
 #[allow(unsafe_code, reason = "accesses memory-mapped files")]
 pub(crate) mod mmap;

@@ -204,7 +204,6 @@ fn intercept<T: Outcome>(
 
 /// Works like [`intercept`] for a call that reports its errors through a ticket.
 fn intercept_start(wrapper: &impl Wrapper, request: Request<'_>, start: impl Fn() -> Ticket) -> Ticket {
-    let request = Request { is_started: true, ..request };
     let started = intercept(wrapper, request, || Ok(start()));
     started.unwrap_or_else(|error| Ticket::ready(Done::new(Err(error))))
 }

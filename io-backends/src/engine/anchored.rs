@@ -1,16 +1,16 @@
 //! A wrapper that keeps a backend's calls in the directory that was locked.
 //!
-//! `DirAnchor::lock` opens the directory first, and the engine reaches it through `/proc/thread-self/fd/N`. Errors and
+//! `DirAnchor::lock` opens the directory first, and the engine resolves paths relative to that descriptor. Errors and
 //! `RawFile::path` show the caller's paths. If the directory was deleted, its files are missing and none can be
 //! created.
 //!
 //! A call that cannot be redirected first compares the device and inode number. For a backend that bypasses the engine,
 //! this happens only if its `stat` bypasses the engine too. Otherwise, the calls that bypass it are not checked.
 //!
-//! The cost is one descriptor per lock, and up to one `stat` per call that takes a path.
+//! The cost is one descriptor per lock, and one `stat` per call that cannot be redirected.
 
 use std::fs;
-use std::io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
+use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::os::lock::Held;
 use crate::sync::DiskId;
 use crate::wrapper::Wrapper;
 use crate::wrapper::backend::Wrapped;
-use crate::wrapper::request::{Call, Outcome, Request};
+use crate::wrapper::request::{Outcome, Request};
 
 /// The identity of a locked directory. Backends that it [wraps](Self::wrap) do not access another directory that takes
 /// the same path.
@@ -30,7 +30,7 @@ use crate::wrapper::request::{Call, Outcome, Request};
 /// | Case | After the directory's path changes |
 /// |---|---|
 /// | Linux, while the lock is held | Calls continue in the original directory. |
-/// | Other platforms, no `/proc`, or a released lock | Calls fail. The check precedes each call and is not atomic with it. |
+/// | Other platforms, or a released lock | Calls fail. The check precedes each call and is not atomic with it. |
 /// | A backend that does its own system calls, or forwards calls to another thread | The same as the previous case. |
 /// | A backend without real files, such as `memory` | Nothing is checked. |
 ///
@@ -61,14 +61,18 @@ impl DirAnchor {
             found => Ok(found),
         });
         let modified = stat?.map(|stat| stat.modified);
-        let anchor = match scope {
-            Scope::Trace(Some(root)) if root.is_dir() => Some(Anchor::open(&root, true)),
-            // The call did not reach an engine. Equal times show that the backend uses the real directory anyway.
-            _ if fs::metadata(dir).and_then(|real| real.modified()).is_ok_and(|at| Some(at) == modified) => {
-                Some(Anchor::open(dir, false))
-            }
+        let redirected = match scope {
+            Scope::Trace(Some(root)) => Some(Anchor::open(&root, true)),
             _ => None,
         };
+        let anchor = match redirected {
+            Some(Err(error)) if matches!(error.kind(), NotFound | NotADirectory) => None,
+            redirected => redirected,
+        };
+        // The call did not reach an engine. Equal times show that the backend uses the real directory anyway.
+        let is_real =
+            || fs::metadata(dir).and_then(|real| real.modified()).is_ok_and(|at| Some(at) == modified);
+        let anchor = anchor.or_else(|| is_real().then(|| Anchor::open(dir, false)));
         let anchor = anchor.transpose().map_err(|source| IoError::new("open", dir, source))?.map(Arc::new);
         let this = DirAnchor { dir: dir.into(), anchor };
         let lock = lock(this.wrap_relieved(Arc::clone(backend)).names())?;
@@ -166,7 +170,7 @@ impl Wrapper for Anchored {
     fn around<T: Outcome>(
         &self,
         request: &Request<'_>,
-        mut call: impl FnMut() -> Result<T, IoError>,
+        call: impl FnMut() -> Result<T, IoError>,
     ) -> Result<T, IoError> {
         let path = request.path();
         let mut paths = [Some(&*path), request.new_path].into_iter().flatten();
@@ -174,33 +178,8 @@ impl Wrapper for Anchored {
             return Scope::Plain.run(call).0;
         };
 
-        // A result that was found shows that the redirection works, which saves the system call that checks it.
-        if can_be_attempted(request)
-            && let Some(scope) = self.anchor.redirect()
-        {
-            let (result, scope) = scope.run(&mut call);
-            if result.as_ref().map_or_else(is_final, Outcome::is_found) || self.anchor.leads_here(&scope) {
-                return result;
-            }
-        }
-
         let scope =
             self.anchor.scope().map_err(|source| IoError::new(request.call.name(), inside, source))?;
         scope.run(call).0
     }
-}
-
-/// Returns whether a call has no effect if its directory is unreachable, and shows that in its result.
-fn can_be_attempted(request: &Request<'_>) -> bool {
-    match request.call {
-        Call::Open | Call::Rename | Call::WriteFile | Call::Replace | Call::Claim => true,
-        Call::List | Call::Stat | Call::ReadFile | Call::Hint => true,
-        Call::SyncDir | Call::SyncFile => !request.is_started,
-        _ => false,
-    }
-}
-
-/// Returns whether a call must not be repeated. Only a failure to resolve the path is, and never a failed write or sync.
-fn is_final(error: &IoError) -> bool {
-    !matches!(error.kind(), NotFound | NotADirectory | PermissionDenied)
 }

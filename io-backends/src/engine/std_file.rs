@@ -3,15 +3,16 @@
 //! Each write is one `pwrite` or `pwritev` call of at most [`PARTS_MAX`] buffers and [`BYTES_MAX`] bytes. The
 //! caller resubmits the rest.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rustix::fs::OFlags;
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 
@@ -25,7 +26,7 @@ use crate::engine::std_namespace::StdNames;
 use crate::error::{IoError, Verdict};
 use crate::op::{Advice, Done, Gather, Op, Reserve, Through};
 use crate::os::activity::count_other_calls;
-use crate::os::anchor::{file_system_at, resolve};
+use crate::os::anchor::{file_system_at, file_system_of, resolve};
 use crate::os::copy_up::{CopyUp, open_uncopied};
 use crate::os::create::{self, Opened};
 use crate::os::direct_io::Direct;
@@ -33,6 +34,7 @@ use crate::os::file_read::FileRead;
 use crate::os::file_sync::FileSync;
 use crate::os::file_system::{FileSystem, LazyFileSystem};
 use crate::os::inode::Inode;
+use crate::os::located::Located;
 use crate::os::mmap::{MapAccess, MappedRegion, MappingCache, page_size};
 use crate::os::platform::{self, write_slices};
 use crate::os::writeback::{DirtyLimit, NO_LIMIT, Route, TrackedFile, pace};
@@ -123,6 +125,8 @@ pub(crate) struct StdFile {
     direct: Option<Direct>,
     path: Arc<Path>,
     inode: Arc<Inode>,
+    /// The device and inode number at the open.
+    key: (u64, u64),
     disk: DiskId,
     file_system: LazyFileSystem,
     mapping_cache: MappingCache,
@@ -135,9 +139,8 @@ pub(crate) struct StdFile {
 
 impl StdFile {
     pub(crate) fn open(path: &Path, how: OpenHow, modes: FileModes) -> Result<Self, IoError> {
-        let mut options = OpenOptions::new();
-        options.read(true).write(how != OpenHow::Read);
-        let real = &*resolve(path);
+        let access = if how == OpenHow::Read { OFlags::RDONLY } else { OFlags::RDWR };
+        let real = &resolve(path);
         if matches!(how, OpenHow::Write | OpenHow::Create)
             && file_system_at(path).copies_on_change()
             && let Some(file) = StdFile::uncopied(path, real, modes)
@@ -147,15 +150,15 @@ impl StdFile {
 
         let opened = || {
             let opened = match how {
-                OpenHow::Read | OpenHow::Write => Opened::existing(options.open(real)?)?,
-                OpenHow::Create => create::open_or_create(real, &options)?,
+                OpenHow::Read | OpenHow::Write => Opened::existing(real.open(access)?)?,
+                OpenHow::Create => create::open_or_create(real, access)?,
                 OpenHow::CreateNew => create::new_file(real)?,
             };
             let created = opened.is_new;
             StdFile::of(opened, path, real, how, modes).inspect_err(|_| {
                 if created {
                     // A failed open should not leave a new file. At worst, an empty one remains.
-                    let _ = std::fs::remove_file(real);
+                    let _ = real.remove_file();
                 }
             })
         };
@@ -163,7 +166,7 @@ impl StdFile {
     }
 
     /// Opens a file that gets write access at its first change. Returns `None` if it needs that access now.
-    fn uncopied(path: &Path, real: &Path, modes: FileModes) -> Option<Self> {
+    fn uncopied(path: &Path, real: &Located<'_>, modes: FileModes) -> Option<Self> {
         let file = StdFile::of(open_uncopied(real)?, path, real, OpenHow::Read, modes).ok()?;
         // The lower layer may lack a cache mode that the upper one has.
         if modes.direct != file.direct.is_some()
@@ -199,7 +202,13 @@ impl StdFile {
     }
 
     /// Wraps a file that was opened at `path`, which resolves to `real`.
-    fn of(opened: Opened, path: &Path, real: &Path, how: OpenHow, modes: FileModes) -> io::Result<Self> {
+    fn of(
+        opened: Opened,
+        path: &Path,
+        real: &Located<'_>,
+        how: OpenHow,
+        modes: FileModes,
+    ) -> io::Result<Self> {
         let writable = how != OpenHow::Read;
         let Opened { file, metadata, .. } = opened;
         if metadata.is_dir() {
@@ -223,8 +232,9 @@ impl StdFile {
             direct,
             path: path.into(),
             inode,
+            key: (metadata.dev(), metadata.ino()),
             disk: DiskId::of(&metadata),
-            file_system: LazyFileSystem::default(),
+            file_system: LazyFileSystem::new(file_system_of(metadata.dev())),
             mapping_cache: MappingCache::default(),
             writable,
             copy_up: None,
@@ -580,6 +590,8 @@ impl RawFile for StdFile {
             mapped_indexes: self.modes.mapped_indexes,
             backend: self.modes.backend,
             disk: self.disk,
+            // A copy to the upper layer can change it.
+            inode: self.copy_up.is_none().then_some(self.key),
             ..FileCaps::NONE
         }
     }

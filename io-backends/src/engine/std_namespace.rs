@@ -1,16 +1,16 @@
 //! Directory and whole-file operations for the `std` and `uring` engines.
 
 use std::fmt::Debug;
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::io::Read;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use rustix::fs::OFlags;
+use rustix::fs::{FileType, OFlags};
 
 use crate::backend::real_path::canonical;
 use crate::backend::{Entry, Kind, Namespace, Stat, combine};
@@ -20,6 +20,7 @@ use crate::os::anchor::{file_system_at, resolve};
 use crate::os::create;
 use crate::os::file_sync::FileSync;
 use crate::os::inode::Inode;
+use crate::os::located::{Link, Located, name_of};
 use crate::os::lock::{Claim, DirLock, Held, LockMode, SubdirLock, lock_file};
 use crate::os::platform;
 use crate::os::unlink;
@@ -52,14 +53,14 @@ impl StdNames {
         sync.run().result.map(drop)
     }
 
-    fn remove_file(&self, path: &Path) -> io::Result<()> {
+    fn remove_file(&self, file: &Located<'_>) -> io::Result<()> {
         let Some(limit) = self.writeback.as_deref().filter(|limit| limit.has_durable_writer()) else {
-            return fs::remove_file(path);
+            return file.remove_file();
         };
 
-        let account = limit.of(DiskId::of(&fs::symlink_metadata(path)?));
+        let account = limit.of(DiskId::of_device(file.attributes(Link::Keep)?.device));
         let take_turn = || (account.take_turn(), account.steps_per_turn());
-        unlink::gradually(path, || account.has_durable_writer().then(take_turn))
+        unlink::gradually(file, || account.has_durable_writer().then(take_turn))
     }
 }
 
@@ -82,11 +83,11 @@ impl Namespace for StdNames {
     }
 
     fn real_path(&self, path: &Path) -> Result<Option<PathBuf>, IoError> {
-        canonical(path, &resolve(path))
+        canonical(path, &platform::path_to(&resolve(path)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
-        named("rename", from, |from| fs::rename(from, resolve(to)))
+        named("rename", from, |from| from.rename(&resolve(to)))
     }
 
     fn remove(&self, path: &Path) -> Result<bool, IoError> {
@@ -95,12 +96,7 @@ impl Namespace for StdNames {
 
     fn remove_dir_all(&self, dir: &Path) -> Result<(), IoError> {
         named("remove directory", dir, |dir| {
-            if self.writeback.is_some() && fs::symlink_metadata(dir).is_ok_and(|metadata| metadata.is_dir()) {
-                // The call below reports any error.
-                let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-                entries.for_each(|entry| drop(self.remove_file(&entry.path())));
-            }
-            present(fs::remove_dir_all(dir)).map(drop)
+            present(dir.remove_tree(&|file| self.remove_file(file))).map(drop)
         })
     }
 
@@ -133,8 +129,8 @@ impl Namespace for StdNames {
     }
 
     fn read(&self, path: &Path, limit: u64) -> Result<Option<Vec<u8>>, IoError> {
-        let read = |path: &Path| {
-            let file = match File::open(path) {
+        let read = |path: &Located<'_>| {
+            let file = match path.open(OFlags::RDONLY) {
                 Ok(file) => file,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
                 Err(error) => return Err(error),
@@ -144,8 +140,8 @@ impl Namespace for StdNames {
             if len <= limit {
                 let size = usize::try_from(len).map_err(|_| io::ErrorKind::OutOfMemory)?;
                 contents.try_reserve_exact(size).map_err(|_| io::ErrorKind::OutOfMemory)?;
-                // Read one extra byte to detect a file that exceeds the limit.
-                file.take(limit.saturating_add(1)).read_to_end(&mut contents)?;
+                // A file without a length, such as a pipe, gets one extra byte to show that it exceeds the limit.
+                file.take(if len > 0 { len } else { limit.saturating_add(1) }).read_to_end(&mut contents)?;
             }
             let len = len.max(contents.len() as u64);
             if len > limit {
@@ -159,8 +155,7 @@ impl Namespace for StdNames {
 
     fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
         let file = named("write", path, |path| {
-            let create::Opened { file, metadata, .. } =
-                create::open_or_create(path, OpenOptions::new().write(true))?;
+            let create::Opened { file, metadata, .. } = create::open_or_create(path, OFlags::WRONLY)?;
             let inode = Inode::of(&metadata);
             let len = contents.len() as u64;
             if metadata.len() > len {
@@ -178,7 +173,7 @@ impl Namespace for StdNames {
 
     fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
         // A leftover temporary file would pass on its own owner and mode. If it cannot be removed, the rename fails too.
-        let _ = fs::remove_file(resolve(&dir_and_temp_path(path)?.1));
+        let _ = resolve(&dir_and_temp_path(path)?.1).remove_file();
         replace_by(self, path, contents)
     }
 
@@ -214,11 +209,11 @@ impl Namespace for StdNames {
     }
 
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError> {
-        named("set time", path, |path| File::open(path)?.set_modified(to))
+        named("set time", path, |path| path.open(OFlags::RDONLY)?.set_modified(to))
     }
 
     fn available_space(&self, path: &Path) -> Option<u64> {
-        let stat = rustix::fs::statvfs(&*resolve(path)).ok()?;
+        let stat = platform::space_at(&resolve(path)).ok()?;
         usable_bytes(&stat, platform::is_host_root)
     }
 }
@@ -226,11 +221,11 @@ impl Namespace for StdNames {
 /// Opens a file, or a directory if `kind` says so.
 fn open_for_sync(path: &Path, kind: Kind) -> Result<FileSync, IoError> {
     if kind == Kind::Dir {
-        let dir = named("sync directory", path, |dir| create::open_dir(dir, OFlags::empty()))?;
+        let dir = named("sync directory", path, |dir| dir.open(OFlags::DIRECTORY))?;
         return Ok(full_sync(dir, path, "sync directory"));
     }
 
-    let file = named("fsync", path, |path| File::open(path))?;
+    let file = named("fsync", path, |path| path.open(OFlags::RDONLY))?;
     Ok(full_sync(file, path, "fsync"))
 }
 
@@ -292,7 +287,11 @@ pub(crate) fn dir_and_temp_path(path: &Path) -> Result<(PathBuf, PathBuf), IoErr
 }
 
 /// Passes the resolved form of `path` to `call`. An error names `path` itself.
-fn named<T>(op: &'static str, path: &Path, call: impl FnOnce(&Path) -> io::Result<T>) -> Result<T, IoError> {
+fn named<T>(
+    op: &'static str,
+    path: &Path,
+    call: impl FnOnce(&Located<'_>) -> io::Result<T>,
+) -> Result<T, IoError> {
     call(&resolve(path)).map_err(|source| IoError::new(op, path, source))
 }
 
@@ -305,79 +304,60 @@ fn present(result: io::Result<()>) -> io::Result<bool> {
     }
 }
 
-fn list(dir: &Path, with_lengths: bool) -> io::Result<Vec<Entry>> {
+fn list(dir: &Located<'_>, with_lengths: bool) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
-    for entry in fs::read_dir(dir)? {
+    for entry in dir.entries()? {
         let entry = entry?;
-        // The type usually comes with the name. Unlike `stat`, the metadata does not resolve the path again.
+        let name = name_of(&entry);
+        // The type usually comes with the name.
         let found = match entry.file_type() {
-            Ok(kind) if kind.is_dir() => Some((Kind::Dir, 0)),
-            Ok(kind) if kind.is_file() && !with_lengths => Some((Kind::File, 0)),
-            _ => match entry.metadata() {
-                Ok(metadata) if metadata.is_file() => Some((Kind::File, metadata.len())),
-                _ => stat(&entry.path())?.map(|stat| (stat.kind, stat.len)),
-            },
+            FileType::Directory => Some((Kind::Dir, 0)),
+            FileType::RegularFile if !with_lengths => Some((Kind::File, 0)),
+            _ => stat(&dir.with(&dir.path.join(name)))?.map(|stat| (stat.kind, stat.len)),
         };
-        entries.extend(found.map(|(kind, len)| Entry { name: entry.file_name(), kind, len }));
+        entries.extend(found.map(|(kind, len)| Entry { name: name.to_owned(), kind, len }));
     }
     entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     Ok(entries)
 }
 
-fn stat(path: &Path) -> io::Result<Option<Stat>> {
-    let metadata = match fs::symlink_metadata(path) {
-        Ok(link) if link.is_symlink() => match fs::metadata(path) {
+fn stat(path: &Located<'_>) -> io::Result<Option<Stat>> {
+    let found = match path.attributes(Link::Keep) {
+        Ok(link) if link.kind == FileType::Symlink => match path.attributes(Link::Follow) {
             // A dangling symbolic link counts as existing.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(link),
-            target => target,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => link,
+            target => target?,
         },
-        result => result,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        found => found?,
     };
-    match metadata {
-        Ok(metadata) => {
-            let kind = if metadata.is_file() {
-                Kind::File
-            } else if metadata.is_dir() {
-                Kind::Dir
-            } else {
-                Kind::Other
-            };
-            // `st_blocks` counts units of 512 bytes on every file system.
-            let allocated = Some(metadata.blocks().saturating_mul(512));
+    let kind = match found.kind {
+        FileType::RegularFile => Kind::File,
+        FileType::Directory => Kind::Dir,
+        _ => Kind::Other,
+    };
 
-            // The device's number can change at a reboot, and an inode's number is reused.
-            let created =
-                metadata.created().ok().and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
-            let identity = Some(combine([metadata.ino(), created.unwrap_or_default().as_nanos() as u64]));
-            let version = Some(combine([
-                metadata.dev(),
-                metadata.ino(),
-                metadata.ctime() as u64,
-                metadata.ctime_nsec() as u64,
-            ]));
-            let changed = u64::try_from(metadata.ctime()).ok().and_then(|seconds| {
-                SystemTime::UNIX_EPOCH.checked_add(Duration::new(seconds, metadata.ctime_nsec() as u32))
-            });
-            Ok(Some(Stat {
-                kind,
-                len: metadata.len(),
-                modified: metadata.modified()?,
-                changed,
-                created: metadata.created().ok(),
-                allocated,
-                identity,
-                version,
-                revision: None,
-                inode: Some(metadata.ino()),
-            }))
-        }
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound) => Ok(None),
-        Err(error) => Err(error),
-    }
+    // The device's number can change at a reboot, and an inode's number is reused.
+    let created = found.created.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+    let (seconds, nanos) = found.changed;
+    let since_epoch = u64::try_from(seconds).ok().map(|seconds| Duration::new(seconds, nanos));
+    Ok(Some(Stat {
+        kind,
+        len: found.len,
+        modified: found.modified,
+        changed: since_epoch.and_then(|time| SystemTime::UNIX_EPOCH.checked_add(time)),
+        created: found.created,
+        allocated: Some(found.allocated),
+        identity: Some(combine([found.inode, created.unwrap_or_default().as_nanos() as u64])),
+        version: Some(combine([found.device, found.inode, seconds as u64, nanos.into()])),
+        revision: None,
+        inode: Some(found.inode),
+    }))
 }
 
 #[cfg(all(test, feature = "testing", not(loom)))]
 mod tests {
+    use std::fs;
     use std::sync::Mutex;
 
     use super::*;

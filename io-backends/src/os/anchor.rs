@@ -3,29 +3,20 @@
 //! The directory reaches the engine in a thread-local scope. Wrapping backends in between therefore see the caller's
 //! paths and need no support for it.
 
-use std::borrow::Cow;
 use std::cell::RefCell;
-use std::fs::{self, File, Metadata};
+use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use rustix::fs::OFlags;
 
-use crate::os::create::open_dir;
 use crate::os::file_system::FileSystem;
-use crate::os::platform;
+use crate::os::located::{Attributes, Link, Located};
+use crate::os::platform::{self, HANDLE};
 use crate::sync::DiskId;
 use crate::sync::real;
-
-/// Opens a directory without requiring read permission, if the platform can.
-#[cfg(not(portable))]
-const HANDLE: OFlags = OFlags::PATH;
-#[cfg(portable)]
-const HANDLE: OFlags = OFlags::empty();
 
 thread_local! {
     static SCOPE: RefCell<Scope> = const { RefCell::new(Scope::Plain) };
@@ -39,8 +30,8 @@ pub(crate) enum Scope {
     Plain,
     /// Paths are used as given, and the last one is recorded.
     Trace(Option<PathBuf>),
-    /// The prefix `root` is replaced by `link`, which leads to the open directory.
-    Redirect { root: Arc<Path>, link: PathBuf, file_system: FileSystem, _open: Arc<File> },
+    /// Paths below the anchor's root start from the open directory.
+    Redirect(Arc<Anchor>, Arc<File>),
 }
 
 impl Scope {
@@ -63,28 +54,39 @@ fn swap(scope: Scope) -> Scope {
     SCOPE.try_with(|current| current.replace(scope)).unwrap_or_default()
 }
 
-/// Returns the path to pass to the operating system for `path`.
-pub(crate) fn resolve(path: &Path) -> Cow<'_, Path> {
+/// Returns the location to pass to the operating system for `path`.
+pub(crate) fn resolve(path: &Path) -> Located<'_> {
     let redirected = SCOPE.try_with(|scope| match &mut *scope.borrow_mut() {
         Scope::Plain => None,
         Scope::Trace(last) => {
             *last = Some(path.to_path_buf());
             None
         }
-        Scope::Redirect { root, link, .. } => {
-            Some(link.iter().chain(path.strip_prefix(root).ok()?).collect::<PathBuf>())
+        Scope::Redirect(anchor, dir) => {
+            Some(Located::inside(Arc::clone(dir), path.strip_prefix(&anchor.root).ok()?))
         }
     });
-    redirected.ok().flatten().map_or(Cow::Borrowed(path), Cow::Owned)
+    redirected.ok().flatten().unwrap_or(Located::plain(path))
+}
+
+/// Returns the file system of the current call's open directory, if `is_wanted` accepts that directory.
+fn known_file_system(is_wanted: impl FnOnce(&Anchor) -> bool) -> Option<FileSystem> {
+    let known = SCOPE.try_with(|scope| match &*scope.borrow() {
+        Scope::Redirect(anchor, _) if is_wanted(anchor) => Some(anchor.file_system),
+        _ => None,
+    });
+    known.ok().flatten()
 }
 
 /// Returns the file system of `path`. In an open directory, that takes no system call and ignores mounts below it.
 pub(crate) fn file_system_at(path: &Path) -> FileSystem {
-    let known = SCOPE.try_with(|scope| match &*scope.borrow() {
-        Scope::Redirect { root, file_system, .. } if path.starts_with(root) => Some(*file_system),
-        _ => None,
-    });
-    known.ok().flatten().unwrap_or_else(|| platform::file_system_at(&resolve(path)))
+    let known = known_file_system(|anchor| path.starts_with(&anchor.root));
+    known.unwrap_or_else(|| platform::file_system_at(&resolve(path)))
+}
+
+/// Returns the file system of a `device`, if that is known without a system call.
+pub(crate) fn file_system_of(device: u64) -> Option<FileSystem> {
+    known_file_system(|anchor| anchor.key.0 == device)
 }
 
 /// A directory, identified independently of its path.
@@ -93,29 +95,26 @@ pub(crate) struct Anchor {
     root: Arc<Path>,
     /// Device and inode number.
     key: (u64, u64),
+    /// Tells the directory from a later one with the same inode number.
+    created: Option<SystemTime>,
     /// Whether calls reach the engine on the caller's thread, where it can see the scope.
     redirects: bool,
     file_system: FileSystem,
-    handle: real::Mutex<Handle>,
-}
-
-#[derive(Clone, Debug)]
-enum Handle {
-    Open(Arc<File>),
-    /// The inode number can now be reused, so the creation time is compared too.
-    Released(Option<SystemTime>),
+    /// `None` once it is released.
+    handle: real::Mutex<Option<Arc<File>>>,
 }
 
 impl Anchor {
     pub(crate) fn open(root: &Path, redirects: bool) -> io::Result<Anchor> {
-        let dir = open_dir(root, HANDLE)?;
-        let key = key(&dir.metadata()?);
+        let dir = Located::plain(root).open(HANDLE | OFlags::DIRECTORY)?;
+        let attributes = Attributes::of(&dir.metadata()?)?;
         Ok(Anchor {
             root: root.into(),
-            key,
-            redirects,
+            key: attributes.key(),
+            created: attributes.created,
+            redirects: redirects && cfg!(not(portable)),
             file_system: platform::file_system(&dir),
-            handle: real::Mutex::new(Handle::Open(Arc::new(dir))),
+            handle: real::Mutex::new(Some(Arc::new(dir))),
         })
     }
 
@@ -125,44 +124,26 @@ impl Anchor {
 
     /// Closes the descriptor, which would otherwise keep the file system mounted.
     pub(crate) fn release(&self) {
-        let mut handle = self.handle.lock();
-        if let Handle::Open(dir) = &*handle {
-            *handle = Handle::Released(dir.metadata().and_then(|metadata| metadata.created()).ok());
-        }
-    }
-
-    /// Returns a scope that redirects a call to the open directory, without checking [`leads_here`](Self::leads_here).
-    pub(crate) fn redirect(&self) -> Option<Scope> {
-        let Handle::Open(dir) = self.handle.lock().clone() else { return None };
-        (self.redirects && cfg!(not(portable)) && SCOPE.try_with(|_| ()).is_ok()).then(|| {
-            // Unlike `/proc/self`, this also works after the main thread has exited.
-            let link = PathBuf::from(format!("/proc/thread-self/fd/{}", dir.as_raw_fd()));
-            Scope::Redirect { root: Arc::clone(&self.root), link, file_system: self.file_system, _open: dir }
-        })
-    }
-
-    /// Returns whether a redirected call reaches the directory. Without `/proc`, for example after a `chroot`, every file
-    /// appears to be missing.
-    pub(crate) fn leads_here(&self, scope: &Scope) -> bool {
-        matches!(scope, Scope::Redirect { link, .. } if fs::metadata(link).is_ok_and(|found| key(&found) == self.key))
+        *self.handle.lock() = None;
     }
 
     /// Returns the scope for one call on a path in the directory.
     ///
     /// # Errors
     /// Fails if the call cannot be redirected and the path no longer leads to the directory.
-    pub(crate) fn scope(&self) -> io::Result<Scope> {
-        if let Some(scope) = self.redirect().filter(|scope| self.leads_here(scope)) {
-            return Ok(scope);
+    pub(crate) fn scope(self: &Arc<Self>) -> io::Result<Scope> {
+        let handle = self.handle.lock().clone();
+        // The inode number of an open directory is not reused.
+        let created = if handle.is_some() { None } else { self.created };
+        if let Some(dir) = handle
+            && self.redirects
+            && SCOPE.try_with(|_| ()).is_ok()
+        {
+            return Ok(Scope::Redirect(Arc::clone(self), dir));
         }
-        let created = match *self.handle.lock() {
-            Handle::Open(_) => None,
-            Handle::Released(created) => created,
-        };
-        match fs::metadata(&self.root) {
-            Ok(found)
-                if key(&found) == self.key && created.is_none_or(|at| found.created().ok() == Some(at)) =>
-            {
+
+        match Located::plain(&self.root).attributes(Link::Follow) {
+            Ok(found) if found.key() == self.key && created.is_none_or(|at| found.created == Some(at)) => {
                 Ok(Scope::Plain)
             }
             Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
@@ -177,8 +158,4 @@ impl Anchor {
             )),
         }
     }
-}
-
-fn key(metadata: &Metadata) -> (u64, u64) {
-    (metadata.dev(), metadata.ino())
 }

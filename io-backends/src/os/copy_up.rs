@@ -6,17 +6,18 @@
 //!
 //! Source: Linux `Documentation/filesystems/overlayfs.rst`.
 
-use std::fs::File;
 use std::io;
-use std::path::Path;
+
+use rustix::fs::OFlags;
 
 use crate::os::create::Opened;
+use crate::os::located::Located;
 use crate::os::platform;
 use crate::sync::{Ordering, real};
 
 /// Opens a file for reading. Returns `None` if it has no data to copy, or if it could not be made writable later.
-pub(crate) fn open_uncopied(path: &Path) -> Option<Opened> {
-    let opened = File::open(path).and_then(Opened::existing).ok()?;
+pub(crate) fn open_uncopied(at: &Located<'_>) -> Option<Opened> {
+    let opened = at.open(OFlags::RDONLY).and_then(Opened::existing).ok()?;
     let has_data = opened.metadata.is_file() && opened.metadata.len() > 0;
     (has_data && platform::can_reopen_writable(&opened.file)).then_some(opened)
 }

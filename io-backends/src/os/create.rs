@@ -15,18 +15,21 @@
 //! entries and `lost+found` do not count. If root owns the directory and only its group may also write to it, as is
 //! usual for a mounted volume, peers may belong to any user.
 //!
+//! A thread inspects the peers of a directory's files again only if one chosen peer is gone, or has another owner or mode.
+//!
 //! If the group cannot be set, the entry's group gets no more access than everyone else.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
-use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
+use std::ffi::OsString;
+use std::fs::{File, Metadata, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, statat};
+use rustix::fs::{FileType, OFlags};
 use rustix::process::geteuid;
 
+use crate::os::located::{Attributes, Link, Located, name_of};
 use crate::sync::env::with_local;
 
 /// Extensions of a file that will replace, or holds data from, the file named without the extension.
@@ -37,31 +40,29 @@ const STICKY: u32 = 0o1000;
 const SETGID: u32 = 0o2000;
 
 thread_local! {
-    static SAMPLING: Cell<Sampling> = const { Cell::new(Sampling::Each) };
+    static LATEST: Cell<Option<Inspection>> = const { Cell::new(None) };
 }
 
-/// How often the calling thread inspects the peers of its new files.
-#[derive(Clone, Copy, Default)]
-enum Sampling {
-    #[default]
-    Each,
-    Once,
-    /// The result for the directory with this device and inode number.
-    Known((u64, u64), Template),
+/// The result of inspecting the files of a directory.
+struct Inspection {
+    template: Template,
+    /// A peer with the most common access, or else the first file that got the template.
+    witness: Option<Witness>,
 }
 
-/// Runs `work`, whose new files in one directory share one inspection of their peers.
-pub fn creating_together<T>(work: impl FnOnce() -> T) -> T {
-    struct Restore(Sampling);
+#[derive(Clone)]
+struct Witness {
+    name: OsString,
+    /// The device and inode number.
+    key: (u64, u64),
+    access: Access,
+}
 
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            with_local(&SAMPLING, |sampling| sampling.set(self.0));
-        }
-    }
+/// The owner, the group and the permission bits of an entry.
+type Access = (u32, u32, u32);
 
-    let _restore = Restore(with_local(&SAMPLING, |sampling| sampling.replace(Sampling::Once)));
-    work()
+fn access_of(entry: &Attributes) -> Access {
+    (entry.uid, entry.gid, entry.mode & 0o777)
 }
 
 /// An open file.
@@ -79,25 +80,34 @@ impl Opened {
 }
 
 /// Creates a file for reading and writing. Fails if the name exists.
-pub(crate) fn new_file(path: &Path) -> io::Result<Opened> {
-    let template = Template::for_entry(path, false)?;
+pub(crate) fn new_file(at: &Located<'_>) -> io::Result<Opened> {
+    let template = Template::for_entry(at, FileType::RegularFile)?;
     let mode = template.map_or(0o666, Template::initial_mode);
-    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(mode).open(path)?;
+    // After a failure, a file in another directory must not become the witness.
+    let mut latest = with_local(&LATEST, Cell::take);
+    let file = at.open_with_mode(OFlags::RDWR | OFlags::CREATE | OFlags::EXCL, mode)?;
     let applied = template.map_or_else(|| file.metadata(), |template| template.apply(&file));
-    let metadata = applied.inspect_err(|_| drop(fs::remove_file(path)))?;
+    let metadata = applied.inspect_err(|_| drop(at.remove_file()))?;
+
+    if let Some(Inspection { witness: witness @ None, .. }) = &mut latest {
+        let key = (metadata.dev(), metadata.ino());
+        let access = (metadata.uid(), metadata.gid(), metadata.mode() & 0o777);
+        *witness = at.path.file_name().map(|name| Witness { name: name.to_owned(), key, access });
+    }
+    with_local(&LATEST, |cell| cell.set(latest));
     Ok(Opened { file, metadata, is_new: true })
 }
 
-/// Opens a file with `options`, or creates it.
-pub(crate) fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<Opened> {
+/// Opens a file with `flags`, or creates it.
+pub(crate) fn open_or_create(at: &Located<'_>, flags: OFlags) -> io::Result<Opened> {
     loop {
-        match options.open(path) {
+        match at.open(flags) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             opened => return Opened::existing(opened?),
         }
-        match new_file(path) {
+        match new_file(at) {
             // The target of a dangling link is not created.
-            Err(_) if path.is_symlink() => return Opened::existing(options.open(path)?),
+            Err(_) if at.is(FileType::Symlink, Link::Keep) => return Opened::existing(at.open(flags)?),
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             created => return created,
         }
@@ -105,29 +115,27 @@ pub(crate) fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<O
 }
 
 /// Creates a directory and its missing ancestors.
-pub(crate) fn dir_all(dir: &Path) -> io::Result<()> {
-    let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
-    let missing: Vec<_> = dir.components().as_path().ancestors().take_while(is_missing).collect();
-    for (depth, dir) in missing.into_iter().enumerate().rev() {
+pub(crate) fn dir_all(dir: &Located<'_>) -> io::Result<()> {
+    let is_dir = |dir: &Located<'_>| dir.is(FileType::Directory, Link::Follow);
+    let ancestors = dir.path.components().as_path().ancestors().map(|path| dir.with(path));
+    let missing =
+        Vec::from_iter(ancestors.take_while(|dir| !dir.path.as_os_str().is_empty() && !is_dir(dir)));
+
+    for (depth, dir) in missing.iter().enumerate().rev() {
         match new_dir(dir) {
             // If an ancestor is a file, the next step reports that.
-            Err(error) if error.kind() == ErrorKind::AlreadyExists && (depth > 0 || dir.is_dir()) => {}
+            Err(error) if error.kind() == ErrorKind::AlreadyExists && (depth > 0 || is_dir(dir)) => {}
             created => created?,
         }
     }
     Ok(())
 }
 
-fn new_dir(path: &Path) -> io::Result<()> {
-    let Some(template) = Template::for_entry(path, true)? else { return fs::create_dir(path) };
-    DirBuilder::new().mode(template.initial_mode()).create(path)?;
-    let applied = open_dir(path, OFlags::NOFOLLOW).and_then(|dir| template.apply(&dir));
-    applied.map(drop).inspect_err(|_| drop(fs::remove_dir(path)))
-}
-
-/// Opens `path`, which must be a directory.
-pub(crate) fn open_dir(path: &Path, flags: OFlags) -> io::Result<File> {
-    Ok(rustix::fs::open(path, flags | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?.into())
+fn new_dir(at: &Located<'_>) -> io::Result<()> {
+    let Some(template) = Template::for_entry(at, FileType::Directory)? else { return at.create_dir(0o777) };
+    at.create_dir(template.initial_mode())?;
+    let applied = at.open(OFlags::DIRECTORY | OFlags::NOFOLLOW).and_then(|dir| template.apply(&dir));
+    applied.map(drop).inspect_err(|_| drop(at.remove_dir()))
 }
 
 /// The owner and mode for a new entry.
@@ -140,55 +148,48 @@ struct Template {
 }
 
 impl Template {
-    fn of(metadata: &Metadata, ignore_umask: bool) -> Self {
-        Self { uid: metadata.uid(), gid: metadata.gid(), mode: metadata.mode() & 0o777, ignore_umask }
+    fn of((uid, gid, mode): Access, ignore_umask: bool) -> Self {
+        Self { uid, gid, mode, ignore_umask }
     }
 
     /// Returns `None` if the process's defaults apply.
-    fn for_entry(path: &Path, is_dir: bool) -> io::Result<Option<Self>> {
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let parent = fs::metadata(dir)?;
-        let (shared, user) = (parent.mode() & STICKY != 0, geteuid().as_raw());
-        if !is_dir
-            && path.extension().is_some_and(|extension| DERIVED.iter().any(|derived| extension == *derived))
-            && let Ok(original) = fs::symlink_metadata(path.with_extension(""))
-            && original.is_file()
-            && (!shared || original.uid() == user)
-        {
-            return Ok(Some(Self::of(&original, true)));
-        }
-        if shared {
-            return Ok(None);
-        }
-
-        let key = (parent.dev(), parent.ino());
-        let sampling = if is_dir { Sampling::Each } else { with_local(&SAMPLING, Cell::get) };
-        if let Sampling::Known(known, template) = sampling
-            && known == key
+    fn for_entry(at: &Located<'_>, kind: FileType) -> io::Result<Option<Self>> {
+        let dir = at.parent();
+        let is_file = kind == FileType::RegularFile;
+        let is_derived = is_file
+            && at
+                .path
+                .extension()
+                .is_some_and(|extension| DERIVED.iter().any(|derived| extension == *derived));
+        if is_file
+            && !is_derived
+            && let Some(template) = Inspection::reuse(&dir)
         {
             return Ok(Some(template));
         }
 
-        let template = Self::of_peers(dir, &parent, is_dir, user)?;
-        if !matches!(sampling, Sampling::Each) {
-            with_local(&SAMPLING, |sampling| sampling.set(Sampling::Known(key, template)));
+        let parent = dir.attributes(Link::Follow)?;
+        let is_shared = parent.mode & STICKY != 0;
+        if is_derived
+            && let Ok(original) = at.with(&at.path.with_extension("")).attributes(Link::Keep)
+            && original.kind == kind
+            && (!is_shared || original.uid == geteuid().as_raw())
+        {
+            return Ok(Some(Self::of(access_of(&original), true)));
+        }
+        if is_shared {
+            return Ok(None);
+        }
+        if is_derived && let Some(template) = Inspection::reuse(&dir) {
+            return Ok(Some(template));
+        }
+
+        let inspection = Inspection::of(&dir, &parent, kind)?;
+        let template = inspection.template;
+        if is_file {
+            with_local(&LATEST, |latest| latest.set(Some(inspection)));
         }
         Ok(Some(template))
-    }
-
-    /// Returns the most common combination among the peers in `dir`, or else that of `parent`, which is its metadata.
-    fn of_peers(dir: &Path, parent: &Metadata, is_dir: bool, user: u32) -> io::Result<Self> {
-        // A mounted volume often belongs to root, and the service writes to it through the group.
-        let is_volume = parent.uid() == 0 && parent.mode() & 0o022 == 0o020;
-        let wanted = if is_dir { FileType::Directory } else { FileType::RegularFile };
-        let peers: Vec<Self> = sample(dir, wanted, |uid| is_volume || uid == parent.uid())?
-            .into_iter()
-            .map(|peer| Self { ignore_umask: peer.uid != user, ..peer })
-            .collect();
-        let rank = |peer: &Self| (peers.iter().filter(|other| *other == peer).count(), Reverse(peer.mode));
-        let model = peers.iter().copied().max_by_key(rank).unwrap_or(Self::of(parent, false));
-        let mode = (model.mode | 0o700) & if is_dir { 0o777 } else { 0o666 };
-        Ok(Self { mode, ..model })
     }
 
     fn initial_mode(self) -> u32 {
@@ -213,37 +214,67 @@ impl Template {
     }
 }
 
-/// Returns the owner and mode of the peers among the first entries of `dir`, or nothing if it may not be listed.
+impl Inspection {
+    /// Finds the most common access among the peers of this `kind` in `dir`, or else takes that of `parent`, which describes it.
+    fn of(dir: &Located<'_>, parent: &Attributes, kind: FileType) -> io::Result<Self> {
+        // A mounted volume often belongs to root, and the service writes to it through the group.
+        let is_volume = parent.uid == 0 && parent.mode & 0o022 == 0o020;
+        let peers = sample(dir, kind, |uid| is_volume || uid == parent.uid)?;
+        let rank =
+            |access: Access| (peers.iter().filter(|peer| peer.access == access).count(), Reverse(access.2));
+        let witness = peers.iter().max_by_key(|peer| rank(peer.access)).cloned();
+
+        let mut template = match &witness {
+            Some(peer) => Template::of(peer.access, peer.access.0 != geteuid().as_raw()),
+            None => Template::of(access_of(parent), false),
+        };
+        template.mode = (template.mode | 0o700) & if kind == FileType::Directory { 0o777 } else { 0o666 };
+        Ok(Inspection { template, witness })
+    }
+
+    /// Returns the template of this thread's latest inspection, if its witness is in `dir` and unchanged.
+    fn reuse(dir: &Located<'_>) -> Option<Template> {
+        let latest = with_local(&LATEST, Cell::take)?;
+        let witness = latest.witness.as_ref()?;
+        let found = dir.with(&dir.path.join(&witness.name)).attributes(Link::Keep).ok()?;
+        if (found.key(), access_of(&found)) != (witness.key, witness.access) {
+            return None;
+        }
+
+        let template = latest.template;
+        with_local(&LATEST, |cell| cell.set(Some(latest)));
+        Some(template)
+    }
+}
+
+/// Returns the peers among the first entries of `dir`, or nothing if it may not be listed.
 ///
 /// Stops when one combination has a majority, because the other entries cannot change the most common one.
-fn sample(dir: &Path, wanted: FileType, is_peer: impl Fn(u32) -> bool) -> io::Result<Vec<Template>> {
-    let mut entries = match open_dir(dir, OFlags::empty()) {
+fn sample(dir: &Located<'_>, wanted: FileType, is_peer: impl Fn(u32) -> bool) -> io::Result<Vec<Witness>> {
+    let entries = match dir.entries() {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(Vec::new()),
-        opened => Dir::new(opened?)?,
+        entries => entries?,
     };
 
     let mut candidates = Vec::new();
-    for _ in 0..SAMPLE {
-        let Some(entry) = entries.next().transpose()? else { break };
-        let name = entry.file_name();
-        let is_hidden = name.to_bytes().starts_with(b".") || name == c"lost+found";
+    for entry in entries.take(SAMPLE) {
+        let entry = entry?;
+        let name = name_of(&entry);
+        let is_hidden = name.as_encoded_bytes().starts_with(b".") || name == "lost+found";
         if !is_hidden && [wanted, FileType::Unknown].contains(&entry.file_type()) {
-            candidates.push(entry);
+            candidates.push(name.to_owned());
         }
     }
 
-    let mut found = Vec::new();
-    for entry in &candidates {
+    let mut found = Vec::<Witness>::new();
+    for name in &candidates {
         // The entry may have been removed concurrently.
-        if let Ok(stat) = statat(entries.fd()?, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
-            && FileType::from_raw_mode(stat.st_mode) == wanted
-            && is_peer(stat.st_uid)
+        if let Ok(peer) = dir.with(&dir.path.join(name)).attributes(Link::Keep)
+            && peer.kind == wanted
+            && is_peer(peer.uid)
         {
-            #[allow(clippy::useless_conversion, reason = "the mode has 16 bits on macOS")]
-            let mode = u32::from(stat.st_mode) & 0o777;
-            let peer = Template { uid: stat.st_uid, gid: stat.st_gid, mode, ignore_umask: false };
-            found.push(peer);
-            if 2 * found.iter().filter(|other| **other == peer).count() > candidates.len() {
+            found.push(Witness { name: name.clone(), key: peer.key(), access: access_of(&peer) });
+            if 2 * found.iter().filter(|other| other.access == access_of(&peer)).count() > candidates.len() {
                 break;
             }
         }

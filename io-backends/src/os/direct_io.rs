@@ -11,7 +11,6 @@ use std::fs::File;
 use std::io;
 use std::num::NonZeroU32;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::sync::Arc;
 
 use rustix::io::Errno;
@@ -19,6 +18,7 @@ use rustix::io::Errno;
 use crate::align::Align;
 use crate::op::Gather;
 use crate::os::aligned_buf::ALIGN;
+use crate::os::located::Located;
 use crate::os::platform;
 
 /// Clamps the block size that a file system reports to a useful range.
@@ -33,12 +33,12 @@ pub(crate) struct Direct {
 }
 
 impl Direct {
-    /// Reopens `file`, located at `path`, with `O_DIRECT`.
+    /// Reopens `file` at its location with `O_DIRECT`.
     ///
     /// # Errors
     /// Fails with kind `Unsupported` if the file system has no direct I/O.
-    pub(crate) fn of(file: &File, path: &Path, writable: bool) -> io::Result<Self> {
-        let (direct, align) = platform::open_direct(file, path, writable)?;
+    pub(crate) fn of(file: &File, at: &Located<'_>, writable: bool) -> io::Result<Self> {
+        let (direct, align) = platform::open_direct(file, at, writable)?;
         // The path may refer to a different file by now.
         let (ours, theirs) = (file.metadata()?, direct.metadata()?);
         if (ours.dev(), ours.ino()) != (theirs.dev(), theirs.ino()) {

@@ -87,6 +87,14 @@ impl FileSystem {
 pub(crate) struct LazyFileSystem(OnceLock<FileSystem>);
 
 impl LazyFileSystem {
+    pub(crate) fn new(known: Option<FileSystem>) -> Self {
+        let lazy = LazyFileSystem::default();
+        if let Some(known) = known {
+            lazy.0.get_or_init(|| known);
+        }
+        lazy
+    }
+
     pub(crate) fn of(&self, file: &File) -> FileSystem {
         *self.0.get_or_init(|| platform::file_system(file))
     }

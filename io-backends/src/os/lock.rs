@@ -13,19 +13,20 @@ pub(crate) mod mark;
 mod table;
 
 use std::collections::HashSet;
-use std::fs::{self, File, Metadata, OpenOptions};
+use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::LazyLock;
 use std::time::SystemTime;
 
-use rustix::fs::{FlockOperation, OFlags, flock};
+use rustix::fs::{FileType, FlockOperation, OFlags, flock};
 
 use crate::error::{IoError, Verdict};
 use crate::os::anchor::resolve;
-use crate::os::create::{open_dir, open_or_create};
+use crate::os::create::open_or_create;
+use crate::os::located::{Link, Located};
 use crate::os::platform::set_lock;
 use crate::sync::real;
 
@@ -45,19 +46,19 @@ pub(crate) enum LockMode {
     Exclusive,
 }
 
-/// Locks the file at `path` without waiting, and creates it if it is missing.
-pub(crate) fn lock_file(path: &Path, mode: LockMode) -> io::Result<Box<dyn Held>> {
+/// Locks a file without waiting, and creates it if it is missing.
+pub(crate) fn lock_file(at: &Located<'_>, mode: LockMode) -> io::Result<Box<dyn Held>> {
     #[cfg(not(portable))]
-    let lock = FileLock::take(path, mode)?;
+    let lock = FileLock::take(at, mode)?;
     #[cfg(portable)]
-    let lock = table::Holder::take(path, mode)?;
+    let lock = table::Holder::take(at, mode)?;
     Ok(Box::new(lock))
 }
 
-/// Returns whether the file or directory at `path` has an exclusive lock.
+/// Returns whether a file or directory has an exclusive lock.
 #[cfg(not(portable))]
-pub(crate) fn is_locked(path: &Path) -> io::Result<bool> {
-    let file = OpenOptions::new().read(true).custom_flags(OFlags::NONBLOCK.bits() as i32).open(path)?;
+pub(crate) fn is_locked(at: &Located<'_>) -> io::Result<bool> {
+    let file = at.open(OFlags::NONBLOCK)?;
     if file.metadata()?.is_dir() {
         return Ok(mark::get(file.as_fd()).is_some());
     }
@@ -69,24 +70,25 @@ pub(crate) fn is_locked(path: &Path) -> io::Result<bool> {
 struct FileLock(File);
 
 impl FileLock {
-    fn take(path: &Path, mode: LockMode) -> io::Result<FileLock> {
-        let mut options = OpenOptions::new();
-        // Without O_NONBLOCK, opening a FIFO of this name would hang.
-        options.read(true).write(mode == LockMode::Exclusive).custom_flags(OFlags::NONBLOCK.bits() as i32);
+    fn take(at: &Located<'_>, mode: LockMode) -> io::Result<FileLock> {
+        let access = if mode == LockMode::Exclusive { OFlags::RDWR } else { OFlags::RDONLY };
         loop {
-            if let Some(lock) = FileLock::claim(open_or_create(path, &options)?.file, path, mode)? {
+            // Without O_NONBLOCK, opening a FIFO of this name would hang.
+            if let Some(lock) =
+                FileLock::claim(open_or_create(at, access | OFlags::NONBLOCK)?.file, at, mode)?
+            {
                 return Ok(lock);
             }
         }
     }
 
-    /// Locks `file`, which was opened as `path`. Returns `None` if it was removed or replaced since: the next caller would
+    /// Locks `file`, which was opened at this location. Returns `None` if it was removed or replaced since: the next caller would
     /// lock a different file.
-    fn claim(file: File, path: &Path, mode: LockMode) -> io::Result<Option<FileLock>> {
+    fn claim(file: File, at: &Located<'_>, mode: LockMode) -> io::Result<Option<FileLock>> {
         set_lock(&file, Some(mode)).map_err(explain_conflict)?;
         let lock = FileLock(file);
-        match fs::metadata(path) {
-            Ok(named) => Ok((key(&named) == key(&lock.0.metadata()?)).then_some(lock)),
+        match at.attributes(Link::Follow) {
+            Ok(named) => Ok((named.key() == key(&lock.0.metadata()?)).then_some(lock)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
@@ -109,8 +111,8 @@ impl Drop for FileLock {
 pub(crate) struct DirLock(File);
 
 impl DirLock {
-    pub(crate) fn take(path: &Path, mode: LockMode) -> io::Result<DirLock> {
-        let dir = open_dir(path, OFlags::empty())?;
+    pub(crate) fn take(at: &Located<'_>, mode: LockMode) -> io::Result<DirLock> {
+        let dir = at.open(OFlags::DIRECTORY)?;
         let operation = match mode {
             LockMode::Shared => FlockOperation::NonBlockingLockShared,
             LockMode::Exclusive => FlockOperation::NonBlockingLockExclusive,
@@ -147,7 +149,8 @@ impl SubdirLock {
     pub(crate) fn take(path: &Path, parent_lock: &str) -> Result<SubdirLock, IoError> {
         let failed = |source| IoError::new("lock", path, source);
         let file = fs::canonicalize(path).map_err(failed)?.with_file_name(parent_lock);
-        let parent_file = match lock_file(&file, LockMode::Shared).map_err(|e| IoError::new("lock", &file, e))
+        let parent_file = match lock_file(&Located::plain(&file), LockMode::Shared)
+            .map_err(|e| IoError::new("lock", &file, e))
         {
             Err(error) if error.verdict() == Verdict::Denied && matches!(file.try_exists(), Ok(false)) => {
                 None
@@ -156,7 +159,7 @@ impl SubdirLock {
         };
 
         let parent = file.parent().expect("the path of a file has a parent");
-        let parent = match DirLock::take(parent, LockMode::Shared) {
+        let parent = match DirLock::take(&Located::plain(parent), LockMode::Shared) {
             // A directory without read permission cannot be opened.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
             taken => Some(taken.map_err(|source| IoError::new("lock", parent, source))?),
@@ -180,12 +183,12 @@ type ClaimKey = (Key, Option<SystemTime>);
 static CLAIMED: LazyLock<real::Mutex<HashSet<ClaimKey>>> = LazyLock::new(Default::default);
 
 impl Claim {
-    pub(crate) fn take(dir: &Path) -> io::Result<Claim> {
-        let metadata = fs::metadata(dir)?;
-        if !metadata.is_dir() {
+    pub(crate) fn take(dir: &Located<'_>) -> io::Result<Claim> {
+        let found = dir.attributes(Link::Follow)?;
+        if found.kind != FileType::Directory {
             return Err(io::ErrorKind::NotADirectory.into());
         }
-        let claim = (key(&metadata), metadata.created().ok());
+        let claim = (found.key(), found.created);
         if CLAIMED.lock().insert(claim) { Ok(Claim(claim)) } else { Err(claimed()) }
     }
 }
@@ -222,6 +225,8 @@ fn explain_conflict(error: io::Error) -> io::Error {
 
 #[cfg(all(test, not(loom)))]
 mod tests {
+    use std::fs::OpenOptions;
+
     use super::*;
 
     fn open(path: &Path) -> File {
@@ -233,7 +238,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("t-0");
         fs::create_dir(&path).unwrap();
-        let _gone = Claim::take(&path).unwrap();
+        let _gone = Claim::take(&Located::plain(&path)).unwrap();
         for _ in 0..20 {
             fs::remove_dir(&path).unwrap();
             // Creation times have the resolution of the kernel's clock tick.
@@ -244,7 +249,7 @@ mod tests {
             if let Err(error) = metadata.created() {
                 return crate::skip::skip("creation-times", error);
             }
-            drop(Claim::take(&path).unwrap());
+            drop(Claim::take(&Located::plain(&path)).unwrap());
         }
     }
 
@@ -254,13 +259,13 @@ mod tests {
         let path = dir.path().join(".lock");
         let removed = open(&path);
         fs::remove_file(&path).unwrap();
-        assert!(FileLock::claim(removed, &path, LockMode::Exclusive).unwrap().is_none());
+        assert!(FileLock::claim(removed, &Located::plain(&path), LockMode::Exclusive).unwrap().is_none());
         let replaced = open(&path);
         fs::write(dir.path().join("other"), b"").unwrap();
         fs::rename(dir.path().join("other"), &path).unwrap();
-        assert!(FileLock::claim(replaced, &path, LockMode::Exclusive).unwrap().is_none());
+        assert!(FileLock::claim(replaced, &Located::plain(&path), LockMode::Exclusive).unwrap().is_none());
         // The next caller locks the file that now has this name.
-        let held = FileLock::take(&path, LockMode::Exclusive).unwrap();
+        let held = FileLock::take(&Located::plain(&path), LockMode::Exclusive).unwrap();
         assert_eq!(key(&held.0.metadata().unwrap()), key(&fs::metadata(&path).unwrap()));
     }
 
@@ -269,7 +274,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let sub = dir.path().join("t-0");
         fs::create_dir(&sub).unwrap();
-        let held = FileLock::take(&dir.path().join(".lock"), LockMode::Exclusive).unwrap();
+        let held = FileLock::take(&Located::plain(&dir.path().join(".lock")), LockMode::Exclusive).unwrap();
         let _inherited = held.0.try_clone().unwrap();
         drop(held);
         let held = SubdirLock::take(&sub, ".lock").unwrap();

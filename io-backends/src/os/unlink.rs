@@ -5,12 +5,13 @@
 //! A removed file is truncated only if it has no other link and a lease shows that no process has it open.
 //! If a reader still holds it, the kernel frees it all at once when the reader closes it.
 
-use std::fs::{self, OpenOptions};
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::time::Duration;
 
+use rustix::fs::{FileType, OFlags};
+
+use crate::os::located::{Link, Located};
 use crate::os::platform;
 use crate::sync::real::sleep;
 
@@ -24,13 +25,14 @@ const PAUSE: Duration = Duration::from_micros(300);
 ///
 /// A file that has another link, descriptor or map in any process is not truncated. Neither is one on a file system that
 /// can hide its maps, such as overlayfs.
-pub(crate) fn gradually<T>(path: &Path, take_turn: impl Fn() -> Option<(T, u64)>) -> io::Result<()> {
-    let is_large =
-        fs::symlink_metadata(path).is_ok_and(|file| file.is_file() && file.blocks() * 512 > 2 * STEP);
+pub(crate) fn gradually<T>(at: &Located<'_>, take_turn: impl Fn() -> Option<(T, u64)>) -> io::Result<()> {
+    let is_large = at
+        .attributes(Link::Keep)
+        .is_ok_and(|file| file.kind == FileType::RegularFile && file.allocated > 2 * STEP);
     // On overlayfs, opening the file for writing could also copy it.
-    let has_steps = is_large && platform::file_system_at(path).owns_pages();
-    let file = has_steps.then(|| OpenOptions::new().write(true).open(path).ok()).flatten();
-    fs::remove_file(path)?;
+    let has_steps = is_large && platform::file_system_at(at).owns_pages();
+    let file = has_steps.then(|| at.open(OFlags::WRONLY).ok()).flatten();
+    at.remove_file()?;
     let Some(file) = file else { return Ok(()) };
     // A concurrent `open` that has already found the name gets time to finish.
     sleep(PAUSE);
@@ -54,6 +56,7 @@ pub(crate) fn gradually<T>(path: &Path, take_turn: impl Fn() -> Option<(T, u64)>
 #[cfg(all(test, not(portable), not(loom)))]
 mod tests {
     use std::cell::Cell;
+    use std::fs;
     use std::io::Read;
 
     use super::*;
@@ -65,7 +68,8 @@ mod tests {
             (dir.path().join("0.log"), dir.path().join("backup"), vec![7; 4 * STEP as usize]);
         let remove = || {
             let steps = Cell::new(0);
-            gradually(&path, || (steps.replace(steps.get() + 1) < 100).then_some(((), 1))).unwrap();
+            gradually(&Located::plain(&path), || (steps.replace(steps.get() + 1) < 100).then_some(((), 1)))
+                .unwrap();
             assert!(!path.exists());
             steps.get()
         };

@@ -73,7 +73,7 @@ fn open_direct(file: &File) -> Option<Direct> {
     }
 
     let path = format!("/proc/thread-self/fd/{}", file.as_raw_fd());
-    Direct::of(file, path.as_ref(), false).ok()
+    Direct::of(file, &crate::os::located::Located::plain(path.as_ref()), false).ok()
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -128,8 +128,6 @@ pub struct Request<'a> {
     pub syncs: u64,
     /// Whether the call only inspects files or directories.
     pub is_read_only: bool,
-    /// Whether the call returns a ticket before its result is known.
-    pub(crate) is_started: bool,
     /// The target of a rename.
     pub(crate) new_path: Option<&'a Path>,
     pub(super) subject: Subject<'a>,
@@ -162,7 +160,7 @@ impl<'a> Request<'a> {
             call,
             Call::Read | Call::Len | Call::MapView | Call::List | Call::Stat | Call::ReadFile | Call::Hint
         );
-        Request { call, written: 0, syncs, is_read_only, is_started: false, new_path: None, subject }
+        Request { call, written: 0, syncs, is_read_only, new_path: None, subject }
     }
 
     #[inline]
@@ -198,12 +196,6 @@ pub trait Outcome: Sized {
         Ok(0)
     }
 
-    /// Returns whether the value shows that the call has reached its path.
-    #[doc(hidden)]
-    fn is_found(&self) -> bool {
-        true
-    }
-
     /// Returns the value for a call that was skipped, unless it would need data.
     #[doc(hidden)]
     fn skipped() -> Option<Self> {
@@ -214,12 +206,6 @@ pub trait Outcome: Sized {
 impl Outcome for () {
     fn skipped() -> Option<()> {
         Some(())
-    }
-}
-
-impl Outcome for bool {
-    fn is_found(&self) -> bool {
-        *self
     }
 }
 
@@ -248,12 +234,9 @@ impl<T: Outcome> Outcome for Option<T> {
     fn bytes_read(&self) -> Result<u64, &IoError> {
         self.as_ref().map_or(Ok(0), T::bytes_read)
     }
-
-    fn is_found(&self) -> bool {
-        self.is_some()
-    }
 }
 
+impl Outcome for bool {}
 impl Outcome for u64 {}
 impl Outcome for Stat {}
 impl Outcome for PathBuf {}

@@ -4,7 +4,6 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 
-use kseg_io_backends::internal::creating_together;
 use kseg_io_backends::{Backend, OpenHow, StdBackend};
 
 fn access(path: &Path) -> (u32, u32, u32) {
@@ -63,13 +62,26 @@ fn files_that_are_created_together_follow_their_own_directory() {
         (dir, expected)
     });
 
-    creating_together(|| {
-        for (index, name) in [(0, "a"), (0, "b"), (1, "a"), (1, "b"), (0, "c")] {
-            let (dir, expected) = &dirs[index];
-            StdBackend::new().open(&dir.path().join(name), OpenHow::CreateNew).unwrap();
-            assert_eq!(access(&dir.path().join(name)), *expected, "{index}/{name}");
-        }
-    });
+    for (index, name) in [(0, "a"), (0, "b"), (1, "a"), (1, "b"), (0, "c")] {
+        let (dir, expected) = &dirs[index];
+        StdBackend::new().open(&dir.path().join(name), OpenHow::CreateNew).unwrap();
+        assert_eq!(access(&dir.path().join(name)), *expected, "{index}/{name}");
+    }
+}
+
+#[test]
+fn a_new_file_follows_a_change_of_its_peers() {
+    let dir = tempfile::tempdir().unwrap();
+    hand_over(dir.path(), 0o755);
+    let create = |name| drop(StdBackend::new().open(&dir.path().join(name), OpenHow::CreateNew).unwrap());
+    create("a");
+    create("b");
+
+    hand_over(&dir.path().join("a"), 0o600);
+    let expected = hand_over(&dir.path().join("b"), 0o600);
+    create("c");
+
+    assert_eq!(access(&dir.path().join("c")), expected);
 }
 
 #[test]

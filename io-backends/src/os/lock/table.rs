@@ -4,11 +4,11 @@
 //! again: conflicts are found in this table, and shared holders use one descriptor.
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::io;
 use std::sync::LazyLock;
-use std::{fs, io};
 
 use super::{FileLock, Held, Key, LockMode, held, key};
+use crate::os::located::{Link, Located};
 use crate::sync::real;
 
 struct Entry {
@@ -25,18 +25,18 @@ static LOCKED: LazyLock<real::Mutex<HashMap<Key, Entry>>> = LazyLock::new(Defaul
 pub(super) struct Holder(Key);
 
 impl Holder {
-    pub(super) fn take(path: &Path, mode: LockMode) -> io::Result<Holder> {
+    pub(super) fn take(at: &Located<'_>, mode: LockMode) -> io::Result<Holder> {
         let mut locked = LOCKED.lock();
-        if let Ok(metadata) = fs::metadata(path)
-            && let Some(entry) = locked.get_mut(&key(&metadata))
+        if let Ok(found) = at.attributes(Link::Follow)
+            && let Some(entry) = locked.get_mut(&found.key())
         {
             if mode == LockMode::Exclusive || entry.mode == LockMode::Exclusive {
                 return Err(held());
             }
             entry.holders += 1;
-            return Ok(Holder(key(&metadata)));
+            return Ok(Holder(found.key()));
         }
-        let lock = FileLock::take(path, mode)?;
+        let lock = FileLock::take(at, mode)?;
         let key = key(&lock.0.metadata()?);
         locked.entry(key).or_insert(Entry { _lock: lock, mode, holders: 0 }).holders += 1;
         Ok(Holder(key))

@@ -1,15 +1,17 @@
 //! System calls and feature probes for Linux.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::num::NonZeroU32;
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{
-    Access, Advice as OsAdvice, AtFlags, CWD, FallocateFlags, Mode, OFlags, SeekFrom, StatFs, StatxFlags,
+    Access, Advice as OsAdvice, AtFlags, CWD, FallocateFlags, FileType, Mode, OFlags, SeekFrom, StatFs,
+    StatVfs, StatxFlags, StatxTimestamp,
 };
 use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
@@ -19,6 +21,7 @@ use crate::os::activity::{count_other_calls, count_sync_call};
 use crate::os::aligned_buf::{ALIGN, shared_buffer};
 use crate::os::direct_io::block_size;
 use crate::os::file_system::FileSystem;
+use crate::os::located::{Attributes, Link, Located};
 use crate::os::lock::mark;
 use crate::os::mmap::page_size;
 use crate::os::probe::Unavailable;
@@ -30,6 +33,59 @@ pub(crate) use crate::os::syscalls::{
 
 /// `RWF_DONTCACHE`, Linux 6.14.
 const DONT_CACHE: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);
+
+/// Opens a file without requiring read permission.
+pub(crate) const HANDLE: OFlags = OFlags::PATH;
+
+/// Returns the attributes of the file at a location.
+pub(crate) fn attributes(at: &Located<'_>, link: Link) -> io::Result<Attributes> {
+    let (start, path) = at.arguments();
+    let (flags, open_flags) = match link {
+        Link::Follow => (AtFlags::empty(), HANDLE),
+        Link::Keep => (AtFlags::SYMLINK_NOFOLLOW, HANDLE | OFlags::NOFOLLOW),
+    };
+    let stat = match rustix::fs::statx(start, path, flags, StatxFlags::BASIC_STATS | StatxFlags::BTIME) {
+        // Old kernels and some containers lack `statx`.
+        Err(Errno::NOSYS | Errno::PERM) => return Attributes::of(&at.open(open_flags)?.metadata()?),
+        stat => stat?,
+    };
+
+    let has_birth_time = stat.stx_mask & StatxFlags::BTIME.bits() != 0;
+    Ok(Attributes {
+        kind: FileType::from_raw_mode(stat.stx_mode.into()),
+        mode: u32::from(stat.stx_mode) & 0o7777,
+        uid: stat.stx_uid,
+        gid: stat.stx_gid,
+        device: rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor),
+        inode: stat.stx_ino,
+        len: stat.stx_size,
+        allocated: stat.stx_blocks.saturating_mul(512),
+        modified: system_time(stat.stx_mtime).ok_or(io::ErrorKind::InvalidData)?,
+        changed: (stat.stx_ctime.tv_sec, stat.stx_ctime.tv_nsec),
+        created: system_time(stat.stx_btime).filter(|_| has_birth_time),
+    })
+}
+
+fn system_time(time: StatxTimestamp) -> Option<SystemTime> {
+    let seconds = Duration::from_secs(time.tv_sec.unsigned_abs());
+    let whole =
+        if time.tv_sec < 0 { UNIX_EPOCH.checked_sub(seconds) } else { UNIX_EPOCH.checked_add(seconds) };
+    whole?.checked_add(Duration::from_nanos(time.tv_nsec.into()))
+}
+
+/// Returns the block counts of the file system at a location.
+pub(crate) fn space_at(at: &Located<'_>) -> io::Result<StatVfs> {
+    Ok(match at.start() {
+        None => rustix::fs::statvfs(at.path)?,
+        Some(dir) if at.path.as_os_str().is_empty() => rustix::fs::fstatvfs(dir)?,
+        Some(_) => rustix::fs::fstatvfs(at.open(HANDLE)?)?,
+    })
+}
+
+/// Returns a path that leads to a location without a descriptor. It needs `/proc` if the location starts from one.
+pub(crate) fn path_to(at: &Located<'_>) -> PathBuf {
+    at.start().map_or_else(|| at.path.to_owned(), |dir| Path::new(&link_to(dir)).join(at.path))
+}
 
 /// Writes `slices` at `at`, and returns the number of bytes written.
 pub(crate) fn write_slices(
@@ -176,19 +232,15 @@ pub(crate) fn seek_data(file: BorrowedFd<'_>, at: u64) -> Result<u64, Errno> {
     rustix::fs::seek(file, SeekFrom::Data(at))
 }
 
-/// Reopens `file`, located at `path`, with `O_DIRECT`. Also returns the alignment that writes require.
-pub(crate) fn open_direct(file: &File, path: &Path, writable: bool) -> io::Result<(File, Align)> {
+/// Reopens `file` at its location with `O_DIRECT`. Also returns the alignment that writes require.
+pub(crate) fn open_direct(file: &File, at: &Located<'_>, writable: bool) -> io::Result<(File, Align)> {
     let refused = |probe, error: io::Error| match Errno::from_io_error(&error) {
         Some(Errno::INVAL | Errno::OPNOTSUPP) => no_direct(probe, error.raw_os_error()),
         _ => error,
     };
     let reported = reported_alignment(file)?;
-    let direct = OpenOptions::new()
-        .read(true)
-        .write(writable)
-        .custom_flags(OFlags::DIRECT.bits() as i32)
-        .open(path)
-        .map_err(|error| refused("open(O_DIRECT)", error))?;
+    let access = if writable { OFlags::RDWR } else { OFlags::RDONLY };
+    let direct = at.open(access | OFlags::DIRECT).map_err(|error| refused("open(O_DIRECT)", error))?;
     let align = match reported {
         Some(align) => align,
         None => probed_alignment(&direct).map_err(|error| refused("pread(O_DIRECT)", error))?,
@@ -278,9 +330,12 @@ pub(crate) fn file_system(file: &File) -> FileSystem {
     file_system_from(rustix::fs::fstatfs(file))
 }
 
-/// Works like [`file_system`] without opening the file.
-pub(crate) fn file_system_at(path: &Path) -> FileSystem {
-    file_system_from(rustix::fs::statfs(path))
+/// Works like [`file_system`] for the file at a location.
+pub(crate) fn file_system_at(at: &Located<'_>) -> FileSystem {
+    match at.start() {
+        None => file_system_from(rustix::fs::statfs(at.path)),
+        Some(_) => at.open(HANDLE).map_or(FileSystem::Other, |file| file_system(&file)),
+    }
 }
 
 /// Returns the major and minor version of the kernel, if it was built with transparent huge pages, which large folios need.

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 use rustix::io::Errno;
@@ -15,6 +15,7 @@ use crate::align::Align;
 use crate::op::{Advice, Reserve, Through};
 use crate::os::activity::count_sync_call;
 use crate::os::file_system::FileSystem;
+use crate::os::located::{Attributes, Link, Located};
 use crate::os::lock::LockMode;
 use crate::os::probe::Unavailable;
 
@@ -77,7 +78,7 @@ pub(crate) fn seek_data(_: BorrowedFd<'_>, _at: u64) -> Result<u64, Errno> {
     Err(Errno::NOSYS)
 }
 
-pub(crate) fn open_direct(_: &File, _: &Path, _writable: bool) -> io::Result<(File, Align)> {
+pub(crate) fn open_direct(_: &File, _: &Located<'_>, _writable: bool) -> io::Result<(File, Align)> {
     Err(linux_only("direct"))
 }
 
@@ -89,7 +90,7 @@ pub(crate) fn file_system(_: &File) -> FileSystem {
     FileSystem::Other
 }
 
-pub(crate) fn file_system_at(_: &Path) -> FileSystem {
+pub(crate) fn file_system_at(_: &Located<'_>) -> FileSystem {
     FileSystem::Other
 }
 
@@ -160,6 +161,27 @@ pub(crate) fn resident_mask(_: &memmap2::MmapRaw, _first_page: usize) -> io::Res
 
 pub(crate) fn next_hole(_: &File, _: u64) -> Option<u64> {
     None
+}
+
+pub(crate) const HANDLE: rustix::fs::OFlags = rustix::fs::OFlags::empty();
+
+/// No anchor redirects calls here, so a location starts from a descriptor only while a tree is removed.
+pub(crate) fn attributes(at: &Located<'_>, link: Link) -> io::Result<Attributes> {
+    use rustix::fs::OFlags;
+
+    Attributes::of(&match (at.start(), link) {
+        (None, Link::Follow) => std::fs::metadata(at.path)?,
+        (None, Link::Keep) => std::fs::symlink_metadata(at.path)?,
+        (Some(_), _) => at.open(OFlags::NONBLOCK | OFlags::NOFOLLOW)?.metadata()?,
+    })
+}
+
+pub(crate) fn space_at(at: &Located<'_>) -> io::Result<rustix::fs::StatVfs> {
+    Ok(rustix::fs::statvfs(at.path)?)
+}
+
+pub(crate) fn path_to(at: &Located<'_>) -> PathBuf {
+    at.path.to_owned()
 }
 
 pub(crate) fn file_len(file: &File) -> io::Result<u64> {

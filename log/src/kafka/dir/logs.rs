@@ -6,7 +6,6 @@ use std::sync::Arc;
 use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::Verdict;
-use kseg_io_backends::internal::creating_together;
 use tracing::warn;
 
 use super::checkpoints::Offsets;
@@ -376,7 +375,7 @@ impl DirInner {
 
     pub(crate) fn open_at(&self, folder: &Path, options: OpenOptions, mode: RecoveryMode) -> Result<Log> {
         let lock = self.lock.lock().clone();
-        creating_together(|| Log::open_under(folder, options, mode, lock, Some(self.shared.clone())))
+        Log::open_under(folder, options, mode, lock, Some(self.shared.clone()))
     }
 
     /// Blocks access to a partition that also exists in the data directory `other`.

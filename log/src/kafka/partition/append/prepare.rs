@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use kseg_format::{Batches, LeaderEpoch, Magic, Offset, Origin};
-use kseg_io_backends::internal::creating_together;
 
 use super::Analysis;
 use crate::error::{Error, Result};
@@ -52,15 +51,8 @@ impl Inner {
             // it.
             let fallback = Offset::new(seen.last_offset.get().saturating_sub(i64::from(i32::MAX)));
             let base = seen.first_offset.unwrap_or(fallback);
-            *cache = creating_together(|| {
-                self.roll_for_append(writer, deferred, Some(base))?;
-                let cache = self.take_append_cache(writer)?;
-                // A producer's batch may be a duplicate, which creates no index.
-                if !seen.any_producer {
-                    cache.active.open_indexes().map_err(|e| self.wrap(e))?;
-                }
-                Ok::<_, Error>(cache)
-            })?;
+            self.roll_for_append(writer, deferred, Some(base))?;
+            *cache = self.take_append_cache(writer)?;
         }
 
         let place = LogPosition { segment: cache.active.base_offset(), position: cache.active.size() };
