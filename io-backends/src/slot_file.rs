@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 
+use crate::file_name::check_name;
 use crate::{Backend, IoError, Namespace, Op, OpenHow, RawFile, Verdict, write_all};
 
 const MAGIC: [u8; 8] = *b"ksegslot";
@@ -57,7 +58,12 @@ impl SlotFile {
     /// # Errors
     /// Fails if the file cannot be read, or is larger than 4 KiB.
     pub fn read(names: &dyn Namespace, path: &Path) -> Result<Slots, IoError> {
-        Ok(read_slots(names, path)?.1)
+        let bytes = names.read(path, READ_LEN_MAX)?.unwrap_or_default();
+        Ok(match newest_slot(&bytes) {
+            Some((_, record)) => Slots::Record(record.to_vec()),
+            None if bytes.is_empty() => Slots::Missing,
+            None => Slots::Other(bytes),
+        })
     }
 
     /// Returns the bytes of a new file with `record`.
@@ -65,13 +71,9 @@ impl SlotFile {
         [encode_slot(0, record), encode_slot(1, record)].concat()
     }
 
-    /// Reads the file at `path` for its only writer. This changes nothing, and keeps no descriptor.
-    ///
-    /// # Errors
-    /// Those of [`read`](Self::read).
-    pub fn open(backend: Arc<dyn Backend>, path: PathBuf) -> Result<(SlotFile, Slots), IoError> {
-        let (sequence, slots) = read_slots(backend.names(), &path)?;
-        Ok((SlotFile { backend, path, sequence, file: None }, slots))
+    /// Creates the only writer of the file at `path`. Does no I/O.
+    pub fn new(backend: Arc<dyn Backend>, path: PathBuf) -> SlotFile {
+        SlotFile { backend, path, sequence: 0, file: None }
     }
 
     /// Returns the path of the file.
@@ -105,8 +107,9 @@ impl SlotFile {
     /// After an error, the file has this record or the previous one.
     pub fn store(&mut self, record: &[u8]) -> Result<(), IoError> {
         // Another program may have removed the open file.
-        self.release();
-        let file = self.open_or_create(record)?;
+        let kept =
+            self.file.take().filter(|file| check_name(self.backend.names(), &**file, &self.path).is_ok());
+        let file = kept.map_or_else(|| self.open_or_create(record), Ok)?;
 
         self.write_slot(&*file, record)?;
         self.write_slot(&*file, record)?;
@@ -140,10 +143,12 @@ impl SlotFile {
     /// Opens the file. If it does not have two slots yet, it durably gets them, with `record`.
     fn open_or_create(&mut self, record: &[u8]) -> Result<Arc<dyn RawFile>, IoError> {
         let file = self.open_existing()?;
-        let len = file.as_ref().map_or(Ok(0), |file| file.len())?;
+        let mut bytes = [0; FILE_LEN];
+        let len = file.as_ref().map_or(Ok(0), |file| file.read_at(&mut bytes, 0))?;
+        self.sequence = newest_slot(&bytes[..len]).map_or(0, |(sequence, _)| sequence);
 
         match file {
-            Some(file) if len >= FILE_LEN as u64 => Ok(file),
+            Some(file) if len == FILE_LEN => Ok(file),
             Some(file) if len > 0 => {
                 // A shorter file grows within its block. Its first sector stays valid until the second one is durable.
                 self.sequence += self.sequence % 2;
@@ -154,7 +159,7 @@ impl SlotFile {
             _ => {
                 drop(file);
                 self.backend.names().replace(&self.path, &SlotFile::encode(record))?;
-                self.sequence = self.sequence.max(1);
+                self.sequence = 1;
                 self.backend.open(&self.path, OpenHow::Write)
             }
         }
@@ -174,16 +179,9 @@ fn sync(file: &dyn RawFile, metadata: bool) -> Result<(), IoError> {
     file.submit(Op::Flush { metadata }).wait().result.map(drop)
 }
 
-/// Returns the sequence number of the newest intact slot, or 0, and the contents.
-fn read_slots(names: &dyn Namespace, path: &Path) -> Result<(u64, Slots), IoError> {
-    let bytes = names.read(path, READ_LEN_MAX)?.unwrap_or_default();
-    let slots = bytes.chunks(SLOT_LEN).take(2).filter_map(decode_slot);
-
-    Ok(match slots.max_by_key(|(sequence, _)| *sequence) {
-        Some((sequence, record)) => (sequence, Slots::Record(record.to_vec())),
-        None if bytes.is_empty() => (0, Slots::Missing),
-        None => (0, Slots::Other(bytes)),
-    })
+/// Returns the sequence number and the record of the newest intact slot.
+fn newest_slot(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    bytes.chunks(SLOT_LEN).take(2).filter_map(decode_slot).max_by_key(|(sequence, _)| *sequence)
 }
 
 fn encode_slot(sequence: u64, record: &[u8]) -> Vec<u8> {
@@ -218,7 +216,7 @@ mod tests {
     const PATH: &str = "/mark";
 
     fn open(disk: Arc<dyn Backend>) -> SlotFile {
-        SlotFile::open(disk, PATH.into()).unwrap().0
+        SlotFile::new(disk, PATH.into())
     }
 
     fn read(disk: &dyn Backend) -> Slots {

@@ -40,7 +40,8 @@ pub(crate) struct Claim(SlotFile);
 impl Claim {
     /// Reads the file in `dir`.
     pub(crate) fn open(backend: Arc<dyn Backend>, dir: &Path) -> Result<(Claim, Claimed), IoError> {
-        let (file, slots) = SlotFile::open(backend, dir.join(CLAIM_NAME))?;
+        let slots = SlotFile::read(backend.names(), &dir.join(CLAIM_NAME))?;
+        let file = SlotFile::new(backend, dir.join(CLAIM_NAME));
         let Slots::Record(record) = slots else { return Ok((Claim(file), Claimed::Nothing)) };
 
         let claimed = match record.strip_prefix(&[VERSION]).map(|rest| (rest, rest.first_chunk())) {

@@ -6,6 +6,7 @@ pub(crate) mod chunk;
 #[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod config;
 pub(crate) mod dir_lock;
+pub(crate) mod legacy;
 #[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod manifest;
 pub(crate) mod offloaded;

@@ -36,6 +36,11 @@ pub struct SegmentConfig {
     /// Set it if you can free space for the file, because other processes take a missing index for damage.
     #[doc(hidden)]
     pub requires_index_files: bool,
+    /// Whether the index files of an active segment may lag, because no program trusts them without a check. Default: `false`.
+    ///
+    /// A close then does not sync entries that only extend their last block. A new segment keeps the descriptors that created them.
+    #[doc(hidden)]
+    pub has_lagging_indexes: bool,
 }
 
 impl Default for SegmentConfig {
@@ -48,6 +53,7 @@ impl Default for SegmentConfig {
             decompressed_limit: i32::MAX as usize,
             is_lean: false,
             requires_index_files: false,
+            has_lagging_indexes: false,
         }
     }
 }

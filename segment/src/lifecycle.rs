@@ -70,9 +70,7 @@ impl Segment {
     pub fn flush_indexes(&self) -> Result<()> {
         let _pin = self.indexes.pin();
         self.open_indexes()?;
-        self.flush_aborted()?;
-        self.write_indexes()?;
-        self.indexes().sync()
+        self.sync_indexes()
     }
 
     /// Writes the batches that the backend still holds in memory to the `.log` file, without a sync.
@@ -281,7 +279,10 @@ impl Segment {
         let stamp = if is_active { self.stamp() } else { None };
         let mut indexes = self.indexes_mut();
         let mut trims = vec![self.trim_indexes(&mut indexes)];
-        if indexes.active && (indexes.offset.has_changed() || indexes.time.has_changed()) {
+        let may_lag = self.config.has_lagging_indexes
+            && indexes.offset.has_changed_only_last_block()
+            && indexes.time.has_changed_only_last_block();
+        if indexes.active && !may_lag && (indexes.offset.has_changed() || indexes.time.has_changed()) {
             // The indexes are trusted after a clean shutdown, and this is their only sync.
             match to_sync {
                 Some(paths) => {

@@ -461,7 +461,9 @@ impl LogFile {
         if state.closed {
             return Ok(());
         }
-        let synced = state.open.as_ref().map_or(Ok(0), |open| open.seal().and_then(|_| open.flush()));
+        let is_unchanged = state.lean && state.role == Role::Unchanged;
+        let changed = state.open.as_ref().filter(|_| !is_unchanged);
+        let synced = changed.map_or(Ok(0), |open| open.seal().and_then(|_| open.flush()));
         drop(state);
 
         self.release();

@@ -304,7 +304,7 @@ impl Segment {
     pub(crate) fn scan_tail(&self) -> Result<TailScan> {
         let entry = self.with_offset_index(last_entry)?;
         let file = self.log.open()?;
-        let mut walk = Headers::new(&*file, u64::from(entry.position), self.size());
+        let mut walk = Headers::of_tail(&*file, u64::from(entry.position), self.size());
         let (mut next_offset, mut in_order) = (self.base, true);
         // Older Kafka versions index a multi-batch append by its last offset and its first position.
         let mut met = entry.position == 0;

@@ -52,7 +52,12 @@ impl Replacement {
             backend.names().remove(&dir.join(file_name(base, kind, Suffix::Cleaned)))?;
         }
         // The swap renames the index files, so a full disk must fail their creation.
-        let config = SegmentConfig { is_lean: false, requires_index_files: true, ..config };
+        let config = SegmentConfig {
+            is_lean: false,
+            requires_index_files: true,
+            has_lagging_indexes: false,
+            ..config
+        };
         let segment = Segment::create_as(backend, dir, base, Suffix::Cleaned, config, now_ms)?;
         // Only a hint, so errors are ignored.
         drop(segment.log.open()?.file().submit(Op::Advise { range: 0..0, how: Advice::Background }).wait());

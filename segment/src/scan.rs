@@ -66,6 +66,12 @@ impl<'f, F: ReadAt + ?Sized> Headers<'f, F> {
         Headers::reading_ahead(file, position, end, 0)
     }
 
+    /// Creates a reader for the batches after the last index entry. If they are small, one read fetches all of them.
+    pub(crate) fn of_tail(file: &'f F, position: u64, end: u64) -> Self {
+        let len = end.saturating_sub(position);
+        Headers::reading_ahead(file, position, end, if len <= CHUNK as u64 { len as usize } else { 0 })
+    }
+
     /// Creates a reader whose first read fetches `ahead` bytes, such as the range between two index entries.
     pub(crate) fn reading_ahead(file: &'f F, position: u64, end: u64, ahead: usize) -> Self {
         Headers { reader: BatchReader::new(file, position, end), ahead }

@@ -158,6 +158,11 @@ impl Segment {
             time.require_file();
         }
 
+        if new && config.has_lagging_indexes {
+            offset.expect_new_file();
+            time.expect_new_file();
+        }
+
         let segment = Segment {
             base,
             backend: backend.clone(),

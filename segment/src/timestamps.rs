@@ -155,7 +155,7 @@ impl Segment {
     /// Raises `largest` to the newest timestamp in `positions`. Fails at a corrupt header.
     pub(crate) fn raise_largest(&self, positions: Range<u64>, largest: &mut TimestampOffset) -> Result<()> {
         let file = self.log.open()?;
-        let mut walk = Headers::new(&*file, positions.start, positions.end);
+        let mut walk = Headers::of_tail(&*file, positions.start, positions.end);
         while let Some((position, header)) = walk.next()? {
             if header.max_timestamp() > largest.timestamp
                 && !has_damaged_timestamp(&*file, position, &header)?

@@ -402,7 +402,7 @@ impl Segment {
     pub(crate) fn flush_aborted(&self) -> Result<()> {
         self.write_pending_aborts()?;
         let path = self.txn_path();
-        if self.backend.names().stat(&path)?.is_some() {
+        if self.may_have_aborted() && self.backend.names().stat(&path)?.is_some() {
             self.txn_index.syncs.run(&path, || self.backend.names().sync_file(&path))?;
             // The first abort has created the file, and its absence would mean that there was none.
             self.backend.names().sync_dir(&self.dir())?;

@@ -16,7 +16,7 @@ use crate::backend::real_path::canonical;
 use crate::backend::{Entry, Kind, Namespace, Stat, combine};
 use crate::error::{IoError, Verdict};
 use crate::op::Done;
-use crate::os::anchor::{file_system_at, resolve};
+use crate::os::anchor::{disk_at, file_system_at, resolve};
 use crate::os::create;
 use crate::os::file_sync::FileSync;
 use crate::os::inode::Inode;
@@ -46,9 +46,8 @@ impl StdNames {
         let sync = open_for_sync(path, kind)?;
         if let Some(limit) =
             self.writeback.as_deref().filter(|limit| !gives_way() && limit.has_durable_writer())
-            && let Ok(metadata) = sync.file.metadata()
         {
-            limit.of(DiskId::of(&metadata)).note_path_sync();
+            limit.of(disk_at(path, &sync.file)).note_path_sync();
         }
         sync.run().result.map(drop)
     }
@@ -114,7 +113,7 @@ impl Namespace for StdNames {
             Err(error) => return Ticket::ready(Done::new(Err(error))),
         };
 
-        let disk = sync.file.metadata().map_or(DiskId::UNKNOWN, |metadata| DiskId::of(&metadata));
+        let disk = disk_at(path, &sync.file);
         if let Some(slot) = self.writeback.as_ref().and_then(|limit| limit.of(disk).pace_sync()) {
             return Ticket::spawn(disk, move || {
                 let _slot = slot;

@@ -89,6 +89,18 @@ pub(crate) fn file_system_of(device: u64) -> Option<FileSystem> {
     known_file_system(|anchor| anchor.key.0 == device)
 }
 
+/// Returns the disk of `file`, which is at `path`. In an open directory, that takes no system call and ignores mounts below it.
+pub(crate) fn disk_at(path: &Path, file: &File) -> DiskId {
+    let known = SCOPE.try_with(|scope| match &*scope.borrow() {
+        Scope::Redirect(anchor, _) if path.starts_with(&anchor.root) => Some(anchor.disk()),
+        _ => None,
+    });
+    known
+        .ok()
+        .flatten()
+        .unwrap_or_else(|| file.metadata().map_or(DiskId::UNKNOWN, |metadata| DiskId::of(&metadata)))
+}
+
 /// A directory, identified independently of its path.
 #[derive(Debug)]
 pub(crate) struct Anchor {

@@ -43,6 +43,12 @@ impl StartFile {
         Ok(StartFile { stored: Mutex::new(Stored { lines, synced: false, is_in_doubt: false }), was_valid })
     }
 
+    /// Returns the state of a log without the file.
+    pub(crate) fn missing() -> StartFile {
+        let stored = Stored { lines: [None; 2], synced: false, is_in_doubt: false };
+        StartFile { stored: Mutex::new(stored), was_valid: false }
+    }
+
     /// Durably stores `start` for the closed log in `dir`.
     pub fn create(backend: &dyn Backend, dir: &Path, start: Offset) -> Result<()> {
         let lines = [Some(start), None];

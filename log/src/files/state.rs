@@ -11,7 +11,7 @@
 //! | Kafka has | Sign |
 //! |---|---|
 //! | The folder in its data directory | `meta.properties` in the parent |
-//! | Appended or rolled | A closed log has grown. Without `partition.metadata`, a later segment alone is [left over](crate::inspect::read_only::left_over) |
+//! | Appended or rolled | A closed log has grown. Without `partition.metadata`, only a later segment counts, and one that is the only change is [left over](crate::inspect::read_only::left_over) |
 //! | Deleted the oldest segments | The first leader epoch starts later |
 //! | Compacted | A segment has a gap between two batches |
 
@@ -19,12 +19,13 @@ use std::ops::Range;
 use std::path::Path;
 
 use kseg_format::Offset;
-use kseg_format::metadata_files::MetaProperties;
-use kseg_io_backends::internal::{SlotFile, Slots};
+use kseg_format::metadata_files::{MetaProperties, PartitionMetadata};
+use kseg_io_backends::internal::SlotFile;
 use kseg_io_backends::{Backend, Entry, OpenHow};
 use kseg_segment::{BatchReader, FileKind, Suffix, file_name};
 
 use crate::error::{Error, Result};
+use crate::files::legacy;
 use crate::files::segment_names::parse_own_name;
 use crate::own_files;
 
@@ -35,9 +36,13 @@ pub struct LogState {
     /// The durable end. It may lag, but never passes a record that is not durable.
     pub(crate) recovery_point: Offset,
     pub(crate) high_watermark: Offset,
+    /// The offset from which a power loss can have damaged the indexes of sealed segments.
+    pub(crate) indexed_end: Offset,
+    /// The first and the last offset at which the log is known to have had no producers. It needs no snapshots there.
+    pub(crate) no_producers: Option<(Offset, Offset)>,
     /// The offset from which each segment reaches the next one. `None` unless the last writer protected its durable records.
     pub complete_from: Option<Offset>,
-    /// The base offset and size of the last segment at a clean close. They reveal later writes by other programs.
+    /// The base offset and size of the last segment at a clean close. That segment can have grown since.
     pub(crate) closed_at: Option<(Offset, u64)>,
 }
 
@@ -69,6 +74,8 @@ impl LogState {
         log_start: Offset::ZERO,
         recovery_point: Offset::ZERO,
         high_watermark: Offset::ZERO,
+        indexed_end: Offset::ZERO,
+        no_producers: None,
         complete_from: None,
         closed_at: None,
     };
@@ -77,7 +84,7 @@ impl LogState {
         self.recovery_point
     }
 
-    /// Returns the log end offset, if the log was closed cleanly and has not been opened since.
+    /// Returns the log end offset, if the log was closed cleanly. Records that were appended just before a power loss can follow it.
     pub fn closed_end(&self) -> Option<Offset> {
         self.closed_at.map(|_| self.recovery_point)
     }
@@ -89,20 +96,17 @@ impl LogState {
 
     /// Returns the file's contents for a log that another call than its open has changed, and that now ends at `end`.
     pub fn changed_to(&self, end: Offset) -> Vec<u8> {
-        let [log_start, recovery_point, high_watermark] =
-            [self.log_start, self.recovery_point, self.high_watermark].map(|offset| offset.min(end));
-        let changed = LogState { log_start, recovery_point, high_watermark, ..LogState::EMPTY };
+        let [log_start, recovery_point, high_watermark, indexed_end] =
+            [self.log_start, self.recovery_point, self.high_watermark, self.indexed_end]
+                .map(|offset| offset.min(end));
+        let changed = LogState { log_start, recovery_point, high_watermark, indexed_end, ..LogState::EMPTY };
         SlotFile::encode(changed.print().as_bytes())
     }
 
     pub fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<LogState>> {
         let path = dir.join(own_files::STATE);
-        let text = match SlotFile::read(backend.names(), &path)? {
-            Slots::Missing => return Ok(None),
-            Slots::Record(text) => text,
-            // Up to format version 4, the file was the text alone.
-            Slots::Other(bytes) => bytes.split(|&byte| byte == 0).next().unwrap_or_default().to_vec(),
-        };
+        let slots = SlotFile::read(backend.names(), &path)?;
+        let Some(text) = legacy::state_record(slots) else { return Ok(None) };
 
         let cause = "the file is damaged or from a newer version; run `kseg repair` on its folder";
         LogState::parse(&text).map(Some).ok_or_else(|| Error::Metadata { path, cause: cause.to_owned() })
@@ -126,13 +130,16 @@ impl LogState {
     ) -> Result<()> {
         let has_grown = match self.closed_at.zip(last_segment) {
             Some(((base, size), (last, last_size))) if last == base && last_size > size => {
-                has_batch_at(backend, dir, base, size)?
+                // The log itself appends without a durable withdrawal of its close, unless a broker can use its folder.
+                backend.names().stat(&dir.join(PartitionMetadata::FILE_NAME))?.is_some()
+                    && has_batch_at(backend, dir, base, size)?
             }
             Some((closed, last)) => last > closed,
             None => false,
         };
         if has_grown || backend.names().stat(&dir.with_file_name(MetaProperties::FILE_NAME))?.is_some() {
             self.complete_from = None;
+            self.no_producers = None;
         }
         Ok(())
     }
@@ -168,6 +175,8 @@ impl LogState {
             log_start: offset("log-start ")?,
             recovery_point: offset("recovery-point ")?,
             high_watermark: offset("high-watermark ")?,
+            indexed_end: offset("indexed-end ")?,
+            no_producers: offset("no-producers-from ").zip(offset("no-producers-to ")),
             complete_from: offset("complete-from "),
             closed_at: offset("closed-segment ").zip(number("closed-size ")),
         };
@@ -176,14 +185,22 @@ impl LogState {
     }
 
     pub(crate) fn print(&self) -> String {
-        let LogState { log_start, recovery_point, high_watermark, complete_from, closed_at } = self;
-        let complete = complete_from.map(|offset| format!("complete-from {offset}\n"));
-        let closed = closed_at.map(|(base, size)| format!("closed-segment {base}\nclosed-size {size}\n"));
-        let text = format!(
-            "version 1\nlog-start {log_start}\nrecovery-point {recovery_point}\nhigh-watermark {high_watermark}\n{}{}",
-            complete.unwrap_or_default(),
-            closed.unwrap_or_default()
-        );
+        let mut lines = vec![
+            ("version", 2),
+            ("log-start", self.log_start.get()),
+            ("recovery-point", self.recovery_point.get()),
+            ("high-watermark", self.high_watermark.get()),
+        ];
+        lines.extend(self.complete_from.map(|offset| ("complete-from", offset.get())));
+        if let Some((base, size)) = self.closed_at {
+            lines.extend([("closed-segment", base.get()), ("closed-size", size.cast_signed())]);
+        }
+        if let Some((first, last)) = self.no_producers {
+            lines.extend([("no-producers-from", first.get()), ("no-producers-to", last.get())]);
+        }
+        lines.push(("indexed-end", self.indexed_end.get()));
+
+        let text = String::from_iter(lines.iter().map(|(key, value)| format!("{key} {value}\n")));
         format!("{text}crc {:08x}\n", crc32c::crc32c(text.as_bytes()))
     }
 }
@@ -223,6 +240,7 @@ mod tests {
             log_start: Offset::new(5),
             complete_from: Some(Offset::new(2)),
             closed_at: Some((Offset::new(3), 70)),
+            no_producers: Some((Offset::new(1), Offset::new(4))),
             ..LogState::EMPTY
         };
         let bytes = checkpoint.print().into_bytes();

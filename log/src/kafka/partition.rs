@@ -53,6 +53,7 @@ pub(crate) mod producer_tracking;
 mod recorder;
 pub(crate) mod replay_warnings;
 pub(crate) mod rewrite;
+mod sealed_indexes;
 mod segment_list;
 pub(crate) mod segment_swap;
 mod single_record;
@@ -289,6 +290,7 @@ pub(crate) struct Writer {
     /// The time at which the active segment was created. After an open, it is estimated when it is first needed.
     active_created_ms: Option<i64>,
     flush_timer: flush_timer::FlushTimer,
+    spare_list: segment_list::SpareList,
 }
 
 impl Inner {
@@ -499,6 +501,7 @@ impl Inner {
             is_lean: self.opens_lean_segments(),
             // Only a store manages the space itself. It has a reserve for these files.
             requires_index_files: self.scheduler.holds_removals(),
+            has_lagging_indexes: self.recorder.is_standalone() && self.opens_lean_segments(),
             ..self.segment_config()
         }
     }
@@ -522,7 +525,7 @@ impl Inner {
     }
 
     pub(crate) fn opens_lean_segments(&self) -> bool {
-        self.shared.as_ref().is_some_and(|dir| dir.settings.opens_lean_segments())
+        self.shared.as_ref().map_or(self.mode.is_only_copy(), |dir| dir.settings.opens_lean_segments())
     }
 
     #[cold]

@@ -85,6 +85,8 @@ pub(crate) struct ProducerState {
     completed: BTreeMap<Offset, (TransactionStart, Offset)>,
     /// The offset below which `completed` lacks markers, because the state is from a snapshot there.
     unlisted_markers_end: Option<Offset>,
+    /// The offset from which the state is known to have been empty.
+    empty_since: Option<Offset>,
     map_end: Offset,
     last_snapshot: Offset,
     snapshots: BTreeSet<Offset>,
@@ -102,6 +104,7 @@ impl ProducerState {
             ongoing: BTreeMap::new(),
             completed: BTreeMap::new(),
             unlisted_markers_end: None,
+            empty_since: None,
             map_end: Offset::ZERO,
             last_snapshot: Offset::ZERO,
             snapshots: BTreeSet::new(),
@@ -139,6 +142,7 @@ impl ProducerState {
     pub(crate) fn commit(&mut self, update: ProducerUpdate) -> Vec<CompletedTransaction> {
         let (copies, completed) = update.into_parts();
         for copy in copies {
+            self.empty_since = None;
             if copy.settles_verification && !self.verifications.is_empty() {
                 self.verifications.remove(&copy.entry.id());
             }
@@ -290,6 +294,7 @@ impl ProducerState {
         self.ongoing.clear();
         self.completed.clear();
         self.unlisted_markers_end = None;
+        self.empty_since = None;
     }
 }
 

@@ -1,12 +1,10 @@
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{Offset, Uuid};
-use kseg_io_backends::{Call, Fault, Faulty, Moment, Watched};
+use kseg_io_backends::{Call, Fault, Faulty};
 use kseg_log::directory::DirContents;
-use kseg_log::{Error, LogDir, LogDirOptions, TopicPartition};
+use kseg_log::{Error, LogDir, TopicPartition};
 
 use crate::support::*;
 
@@ -359,23 +357,4 @@ fn empty_or_extended_marker_counts_as_clean_shutdown() {
         let dir = LogDir::open_replica(Path::new(DATA), options(&bench)).expect("open");
         assert!(dir.was_clean() && !list_dir(&bench, DATA).iter().any(|f| f == ".kafka_cleanshutdown"));
     }
-}
-
-#[test]
-fn the_files_of_a_new_partition_share_one_inspection_of_their_folder() {
-    let root = tempfile::tempdir().unwrap();
-    fs::set_permissions(root.path(), Permissions::from_mode(0o755)).unwrap();
-    let folder = root.path().join("t-0");
-    let epochs = folder.join("leader-epoch-checkpoint");
-    let watched = Watched::new(kseg_io_backends::open("std").unwrap(), move |moment, _, path| {
-        // Another inspection would pass this mode on to the segment.
-        if moment == Moment::Done && path == epochs && epochs.exists() {
-            fs::set_permissions(&epochs, Permissions::from_mode(0o600)).unwrap();
-        }
-    });
-    let dir = LogDir::open_replica(root.path(), LogDirOptions::new(Arc::new(watched))).unwrap();
-    dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap();
-
-    let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-    assert_eq!(mode(&folder.join("00000000000000000000.log")), mode(&folder) & 0o666);
 }

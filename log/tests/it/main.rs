@@ -17,6 +17,7 @@ mod durable_reads;
 mod engines;
 mod everyday;
 mod faults;
+mod fewer_syncs;
 mod full_disk;
 mod image;
 mod io_order;

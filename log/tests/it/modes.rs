@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use kseg_format::Offset;
-use kseg_log::{Log, LogDir, LogDirOptions, Result};
+use kseg_format::{LeaderEpoch, Offset, Origin};
+use kseg_io_backends::{Call, Fault, Faulty};
+use kseg_log::{Error, Log, LogDir, LogDirOptions, Result};
 
 use crate::support::*;
 
@@ -133,4 +134,50 @@ fn only_a_replica_opens_without_a_segment() {
     });
 
     assert_eq!(is_opened, [false, true, false, true, true]);
+}
+
+#[test]
+fn without_replicas_an_append_stores_its_new_epoch_first() {
+    let is_stored = OPENS.map(|open| {
+        let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
+        let opened = open.on(&Bench::on(faulty.clone(), &[])).unwrap();
+        lead(&opened.log, 1, 1, 100);
+
+        faulty.inject(Fault::on(Call::Replace).error(Fault::ENOSPC));
+        opened.log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(1), Origin::Client).is_err()
+    });
+
+    assert_eq!(is_stored, [true, false, true, false, false]);
+}
+
+#[test]
+fn without_replicas_invalid_epochs_are_damage() {
+    let is_damage = for_each_open(|open, bench, opened| {
+        opened.log.sync().unwrap();
+        drop(opened);
+
+        overwrite(bench, "leader-epoch-checkpoint", b"0\n1\n-5 0\n");
+        !matches!(open.on(bench).err().unwrap(), Error::InvalidArgument { .. })
+    });
+
+    assert_eq!(is_damage, [true, false, true, false, false]);
+}
+
+#[test]
+fn without_replicas_an_index_grows_with_its_entries() {
+    let grows = for_each_open(|_, bench, _opened| bench.size_of(&name(0, "index")) == Some(0));
+
+    assert_eq!(grows, [true, false, true, false, false]);
+}
+
+#[test]
+fn without_replicas_an_empty_log_keeps_its_first_epoch() {
+    let kept = OPENS.map(|open| {
+        let bench = Bench::new(&[]);
+        drop(open.on(&bench).unwrap());
+        overwrite(&bench, "leader-epoch-checkpoint", b"0\n1\n0 0\n");
+        epochs(&open.on(&bench).unwrap().log).len()
+    });
+
+    assert_eq!(kept, [1, 0, 1, 0, 0]);
 }

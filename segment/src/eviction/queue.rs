@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 
 use kseg_io_backends::internal::DiskId;
 
+use crate::sync::real::AtomicUsize;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 
 /// A resource that is reopened on demand.
@@ -51,24 +52,47 @@ impl Usage {
 pub(crate) struct Queue {
     entries: Mutex<VecDeque<Weak<dyn Evict>>>,
     capacity: fn() -> usize,
+    /// The last result of `capacity`, and the admissions since. Relaxed: both are only hints.
+    known_capacity: AtomicUsize,
+    admissions: AtomicUsize,
 }
 
 impl Queue {
     pub(crate) fn new(capacity: fn() -> usize) -> Self {
-        Queue { entries: Mutex::new(VecDeque::new()), capacity }
+        Queue {
+            entries: Mutex::new(VecDeque::new()),
+            capacity,
+            known_capacity: AtomicUsize::new(0),
+            admissions: AtomicUsize::new(0),
+        }
+    }
+
+    /// Returns the capacity. It takes a system call, so most admissions use the last result.
+    fn capacity(&self) -> usize {
+        const ADMISSIONS_PER_CHECK: usize = 16;
+
+        let known = self.known_capacity.load(Ordering::Relaxed);
+        let is_due = self.admissions.fetch_add(1, Ordering::Relaxed).is_multiple_of(ADMISSIONS_PER_CHECK);
+        if !is_due && known > 0 {
+            return known;
+        }
+
+        let capacity = (self.capacity)();
+        self.known_capacity.store(capacity, Ordering::Relaxed);
+        capacity
     }
 
     /// Adds a resource and evicts the excess. The caller has opened the resource, or holds its lock until it has.
     pub(crate) fn admit(&self, resource: Arc<dyn Evict>) {
         self.push(&resource);
-        self.shrink_to((self.capacity)());
+        self.shrink_to(self.capacity());
     }
 
     /// Works like [`admit`](Self::admit), and waits for no other disk than `disk`.
     pub(crate) fn admit_on(&self, disk: DiskId, resource: Arc<dyn Evict>) {
         self.push(&resource);
 
-        let capacity = (self.capacity)();
+        let capacity = self.capacity();
         let mut has_delegated = false;
         self.examine_while(
             |queued| queued > capacity,

@@ -17,6 +17,7 @@ mod mapped;
 pub(crate) mod view;
 mod write;
 
+use std::io::ErrorKind;
 use std::marker::PhantomData;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -50,6 +51,10 @@ pub(crate) struct LazyIndex<K> {
     grows: bool,
     /// Whether a full disk fails a call instead of leaving the index without a file.
     needs_file: bool,
+    /// Whether the next open first tries to create the file, and keeps its descriptor.
+    expects_new_file: bool,
+    /// The start of the last block at the open, unless an earlier entry may have changed since.
+    unchanged_len: Option<usize>,
     /// Whether the file may have changed since the segment was opened. The index lock orders it.
     changed: AtomicBool,
     /// The modification time that the file had when it was last opened.
@@ -144,6 +149,10 @@ fn last_block(used: usize) -> Range<usize> {
     round_down(used.saturating_sub(1), BLOCK_LEN)..used
 }
 
+fn is_taken(error: &Error) -> bool {
+    matches!(error, Error::Io(cause) if cause.kind() == ErrorKind::AlreadyExists)
+}
+
 impl<K: Kind> LazyIndex<K> {
     pub(crate) fn new(backend: Arc<dyn Backend>, path: PathBuf, base: Offset) -> Self {
         let changed = AtomicBool::new(false);
@@ -154,6 +163,8 @@ impl<K: Kind> LazyIndex<K> {
             open: None,
             grows: false,
             needs_file: false,
+            expects_new_file: false,
+            unchanged_len: None,
             changed,
             modified: None,
             syncs: SyncGuard::default(),
@@ -168,6 +179,15 @@ impl<K: Kind> LazyIndex<K> {
 
     pub(crate) fn require_file(&mut self) {
         self.needs_file = true;
+    }
+
+    pub(crate) fn expect_new_file(&mut self) {
+        self.expects_new_file = true;
+    }
+
+    /// Returns whether all changes since the open are in the last block. The next open checks that block.
+    pub(crate) fn has_changed_only_last_block(&self) -> bool {
+        self.unchanged_len == Some(last_block(self.used()).start)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -221,23 +241,35 @@ impl<K: Kind> LazyIndex<K> {
 
     /// Opens the file, or creates it with a capacity of `size_max` bytes. Returns whether it existed.
     pub(crate) fn open(&mut self, size_max: u32) -> Result<bool> {
+        self.unchanged_len = None;
+        if std::mem::take(&mut self.expects_new_file) {
+            match self.create(size_max, true) {
+                Err(error) if is_taken(&error) => {}
+                created => return created.map(|()| false),
+            }
+        }
+
         let stat = self.backend.names().stat(&self.path)?;
-        let Some(Stat { len, modified, .. }) = stat else { return self.create(size_max).map(|()| false) };
+        let Some(Stat { len, modified, .. }) = stat else {
+            return self.create(size_max, false).map(|()| false);
+        };
         self.modified = Some(modified);
 
         // No valid index is larger than its segment.
         let used = if len > MAX_SEGMENT_SIZE { 0 } else { round_down(len as usize, K::ENTRY_LEN) };
         self.load(&*self.open_file(OpenHow::Read)?, len, used)?;
+        self.unchanged_len = (!self.has_changed()).then_some(last_block(used).start);
         Ok(true)
     }
 
     /// Opens the file with the entries up to `end`, or creates it. The caller must [trim](Self::trim) it later.
     pub(crate) fn open_at(&mut self, end: IndexEnd, size_max: u32) -> Result<()> {
-        let Some(len) = self.file_len()? else { return self.create(size_max) };
+        self.unchanged_len = None;
+        let Some(len) = self.file_len()? else { return self.create(size_max, false) };
         self.load(&*self.open_file(OpenHow::Read)?, len, end.entries as usize * K::ENTRY_LEN)
     }
 
-    fn create(&mut self, size_max: u32) -> Result<()> {
+    fn create(&mut self, size_max: u32, keeps_file: bool) -> Result<()> {
         if (size_max as usize) < K::ENTRY_LEN {
             let what = format!(
                 "{}: segment.index.bytes is {size_max}, but must be at least {} to fit one index entry",
@@ -253,9 +285,14 @@ impl<K: Kind> LazyIndex<K> {
                 self.changed.store(true, Ordering::Relaxed);
                 write::set_len(&*file, len)?;
             }
-            self.load(&*file, len, 0)
+            self.load(&*file, len, 0)?;
+            if keeps_file && let Some(open) = &self.open {
+                open.file.lock().kept.keep(&*self.backend, &file);
+            }
+            Ok(())
         });
         let created = match created {
+            Err(error) if is_taken(&error) => return Err(error),
             Err(error) if self.can_do_without_file(&error) => {
                 self.open = Some(OpenIndex::new(Blocks::new(0), 0, 0, false));
                 self.keep_in_memory()
@@ -287,6 +324,7 @@ impl<K: Kind> LazyIndex<K> {
 
     /// Removes all entries from memory. The file keeps its disk space until [`trim`](Self::trim) overwrites it.
     pub(crate) fn clear(&mut self) {
+        self.unchanged_len = None;
         self.close_file();
         let Some(open) = &mut self.open else { return };
         open.storage = Storage::Blocks(Blocks::new(0));
@@ -298,6 +336,7 @@ impl<K: Kind> LazyIndex<K> {
 
     /// Prepares an index that was just opened or cleared for `more` entries from a scan, up to `size_max` bytes.
     pub(crate) fn begin_scan(&mut self, size_max: u32, more: usize) {
+        self.unchanged_len = None;
         let Some(open) = &mut self.open else { return };
         open.capacity = round_down(size_max as usize, K::ENTRY_LEN).max(open.used());
         open.set_room(Self::size_with(open, more));

@@ -162,7 +162,7 @@ impl Segment {
 
         let last = indexes.time.at_end(|index| Ok(index.last_entry()))?;
         let entry = indexes.offset.read(&|| self.limit_cache(), |index| Ok(index.lookup(last.offset)))?;
-        let mut walk = Headers::new(&*file, u64::from(entry.position), self.size());
+        let mut walk = Headers::of_tail(&*file, u64::from(entry.position), self.size());
         let mut headers = std::iter::from_fn(|| Some(walk.next().ok()??.1));
         let indexed = headers.find(|header| header.last_offset() >= last.offset);
         if !indexed.is_some_and(|h| h.last_offset() == last.offset && h.max_timestamp() == last.timestamp) {

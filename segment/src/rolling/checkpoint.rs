@@ -149,8 +149,9 @@ pub(super) struct ClaimFile {
 impl ClaimFile {
     /// Reads the file. This changes nothing, unless something far too large has taken its place.
     pub(super) fn open(backend: &Arc<dyn Backend>, dir: &Path) -> Result<ClaimFile> {
-        let open = || SlotFile::open(Arc::clone(backend), dir.join(NAME));
-        let (file, slots) = match open() {
+        let file = SlotFile::new(Arc::clone(backend), dir.join(NAME));
+        let open = || SlotFile::read(backend.names(), file.path());
+        let slots = match open() {
             Err(error) if error.kind() == ErrorKind::FileTooLarge => {
                 backend.names().write(&dir.join(NAME), &[], true)?;
                 open()?

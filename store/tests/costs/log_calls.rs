@@ -33,10 +33,10 @@ pub(crate) const ROWS: &[Row<Dir>] = &[
         (Syncs, 1),
         (Writebacks, 0),
     ]),
-    Row::new("truncation", Dir::truncate).after(Dir::append).pinned(&[(Calls, 16), (Syncs, 1)]),
+    Row::new("truncation", Dir::truncate).after(Dir::append).pinned(&[(Calls, 15), (Syncs, 1)]),
     Row::new("roll", |dir: &mut Dir| _ = dir.log.roll(None).unwrap())
         .after(Dir::append)
-        .pinned(&[(Calls, 33), (Syncs, 7)]),
+        .pinned(&[(Calls, 32), (Syncs, 7)]),
     Row::new("retention", |dir: &mut Dir| assert_eq!(dir.log.delete_old_segments().unwrap().deleted, 0)),
     Row::new("checkpoint", |dir: &mut Dir| dir.dir.checkpoint().unwrap()).linear_in(&[Partitions]),
     Row::new("compaction of all logs", Dir::compact_all).after(Dir::overwrite_keys).linear_in(&[Partitions]),

@@ -24,6 +24,7 @@ mod roll_calls;
 mod sample;
 mod skip;
 mod store_calls;
+mod system_calls;
 mod table;
 mod topic_calls;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kseg_io_backends::internal::env::simulation;
 use kseg_io_backends::{Metered, PowerLoss};
+use kseg_log::{Log, OpenOptions};
 use kseg_store::{Record, Store, StoreBuilder, TopicConfig};
 
 use crate::cost::Cost;
@@ -66,11 +67,11 @@ fn count(topics: u32, partitions: u32) -> Counts {
 fn the_calls_of_a_short_program_do_not_grow_with_the_topics() {
     let expected = [
         ("open", 75, 2),
-        ("first append", 39, 2),
+        ("first append", 34, 1),
         ("close", 30, 8),
-        ("first read", 39, 0),
-        ("close without a change", 15, 3),
-        ("new topic", 41, 7),
+        ("first read", 31, 0),
+        ("close without a change", 13, 2),
+        ("new topic", 37, 7),
     ];
 
     assert_eq!(count(70, 1), expected);
@@ -86,9 +87,9 @@ fn the_calls_of_a_short_program_do_not_grow_with_the_partitions() {
 fn an_unused_topic_of_a_small_store_costs_no_sync() {
     let syncs = |topics| Vec::from_iter(count(topics, 1).into_iter().map(|(.., syncs)| syncs));
 
-    assert_eq!(syncs(10), [2, 2, 7, 0, 3, 8]);
+    assert_eq!(syncs(10), [2, 1, 7, 0, 2, 8]);
     // The close replaces a larger manifest instead of appending to it.
-    assert_eq!(syncs(60), [2, 2, 8, 0, 3, 8]);
+    assert_eq!(syncs(60), [2, 1, 8, 0, 2, 8]);
 }
 
 #[test]
@@ -106,5 +107,22 @@ fn an_open_does_not_read_the_records_of_earlier_short_runs() {
         };
 
         assert_eq!(calls_after(10), calls_after(10));
+    });
+}
+
+#[test]
+fn a_short_run_of_a_log_takes_47_calls_of_the_backend() {
+    simulation::run(0, || {
+        let disk = Arc::new(Metered::new(Arc::new(PowerLoss::new())));
+        let run = || {
+            let log = Log::open_unreplicated("/events-0", OpenOptions::new(disk.clone())).unwrap();
+            log.append_record(None, Some(&[7; 256])).unwrap();
+            log.sync().unwrap();
+            log.close().unwrap();
+        };
+        run();
+
+        let cost = Cost::measure(&disk, run);
+        assert_eq!((cost.get(Calls), cost.get(Syncs)), (47, 2));
     });
 }

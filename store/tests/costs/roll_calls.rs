@@ -1,6 +1,7 @@
 //! The calls of writers without replicas, whose rolls are synced.
 //!
 //! Each write of a whole file counts as a sync, also that of a new snapshot or of the first slot of a time index, which has none.
+//! The indexes of these small segments are synced later. [`system_calls`](crate::system_calls) includes them.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -20,12 +21,12 @@ pub(crate) const ROWS: &[Row<Writers>] = &[
     Row::new("durable append to a standalone log", Writers::commit_to_log).pinned(&[(Calls, 4), (Syncs, 1)]),
     Row::new("roll of a standalone log", Writers::roll_log)
         .after(Writers::append_to_log)
-        .pinned(&[(Calls, 32), (Syncs, 6)]),
+        .pinned(&[(Calls, 13), (Syncs, 2)]),
     Row::new("durable append to a standalone log after a roll", Writers::commit_to_log)
         .after(Writers::start_log_segment)
-        .pinned(&[(Calls, 14), (Syncs, 2)]),
+        .pinned(&[(Calls, 7), (Syncs, 1)]),
     Row::new("roll of a store's partition, with an append and its flush", Writers::roll_partition)
-        .pinned(&[(Calls, 36), (Syncs, 8)]),
+        .pinned(&[(Calls, 35), (Syncs, 8)]),
 ];
 
 pub(crate) struct Writers {

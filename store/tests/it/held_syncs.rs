@@ -219,6 +219,8 @@ fn no_commit_waits_for_the_roll_of_another_partition() {
     let kinds = fixture.commit_to_other(|| {
         fill(&fixture.busy);
         fixture.busy.flush_to_segments().unwrap();
+        // This syncs the indexes of small segments.
+        fixture.store.run_maintenance().unwrap();
     });
 
     assert_held(&kinds, &["log", "index", "folder"]);

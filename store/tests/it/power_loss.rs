@@ -298,7 +298,14 @@ fn a_checkpoint_never_passes_an_unsynced_index_or_snapshot() {
             partition.append(record(offset)).unwrap().wait().unwrap();
         }
         partition.flush_to_segments().unwrap();
+
+        // Before the checkpoint of the recovery points, an open rebuilds the indexes.
+        let rebuilt = Arc::new(disk.after(Loss::Everything));
+        let reopened = open(&rebuilt).unwrap();
+        assert_eq!(reopened.topic(TOPIC).unwrap().partition(0).unwrap().end_offset(), 8);
+        store.run_maintenance().unwrap();
         let restarted = disk.after(Loss::Everything);
+
         let sealed = [0, 3]
             .into_iter()
             .flat_map(|base| [(base, "index"), (base, "timeindex"), (base + 3, "snapshot")]);
@@ -306,6 +313,7 @@ fn a_checkpoint_never_passes_an_unsynced_index_or_snapshot() {
             let path = format!("/parent/store/{TOPIC}-0/{base:020}.{kind}");
             let read = |disk: &PowerLoss| disk.names().read(path.as_ref(), 1 << 20).unwrap().unwrap();
             assert!(!read(&disk).is_empty(), "{path}");
+            assert_eq!(read(&rebuilt), read(&disk), "{path} with {durability:?}");
             assert_eq!(read(&restarted), read(&disk), "{path} with {durability:?}");
         }
     }

@@ -23,7 +23,7 @@ impl DirInner {
         partition: &TopicPartition,
         claim: Option<&PartitionClaim>,
         mut options: OpenOptions,
-        mode: RecoveryMode,
+        mut mode: RecoveryMode,
     ) -> Result<Arc<Log>> {
         let folder = self.folder(partition);
         let backend = &*self.options.backend;
@@ -40,6 +40,7 @@ impl DirInner {
         }
 
         if let Some(claim) = claim {
+            mode.indexed_end = Some(options.recovery_point);
             options.recovery_point = options.recovery_point.max(claim.offsets.end);
         }
         let losses = self.shared.store.manifest.read(|manifest| manifest.current_losses(partition).to_vec());

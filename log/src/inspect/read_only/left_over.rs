@@ -144,7 +144,7 @@ pub fn left_over_in(
     };
 
     match own.as_ref().or(claim) {
-        Some(claim) => take_all(backend, folder, claim, &mut entries),
+        Some(claim) => take_all(backend, folder, claim, read_state(backend, folder, &entries)?, &mut entries),
         None => {
             let segments = take_left_over(backend, folder, None, &mut entries)?;
             Ok(segments.iter().map(|entry| folder.join(&entry.name)).collect())
@@ -152,11 +152,12 @@ pub fn left_over_in(
     }
 }
 
-/// Removes the `entries` of `folder` for which `claim` does not vouch, and returns their paths.
+/// Removes the `entries` of `folder` for which `claim` does not vouch, and returns their paths. `state` is the folder's own.
 pub(crate) fn take_all(
     backend: &dyn Backend,
     folder: &Path,
     claim: &PartitionClaim,
+    state: Option<LogState>,
     entries: &mut Vec<Entry>,
 ) -> Result<Vec<PathBuf>> {
     let mut names = Vec::new();
@@ -164,7 +165,7 @@ pub(crate) fn take_all(
         let offset = StartFile::read(backend, folder)?.offset().unwrap_or_default();
         names.extend((!is_start_vouched(backend, folder, claim.offsets.start, offset)?).then_some(LOG_START));
     }
-    if let Some(state) = read_state(backend, folder, entries)? {
+    if let Some(state) = state {
         names.extend(
             (!is_start_vouched(backend, folder, claim.offsets.start, state.log_start)?).then_some(STATE),
         );
@@ -394,7 +395,7 @@ fn is_swap(entry: &Entry) -> bool {
     name.ends_with(b".swap") && name.get(..20).is_some_and(|offset| offset.iter().all(u8::is_ascii_digit))
 }
 
-fn has(entries: &[Entry], name: &str) -> bool {
+pub(crate) fn has(entries: &[Entry], name: &str) -> bool {
     entries.iter().any(|entry| entry.name == name)
 }
 

@@ -56,7 +56,7 @@ impl CheckpointedOffsets {
         let marks = log.inner.marks();
         let ceiling = marks.ceiling.unwrap_or(Offset::new(i64::MAX));
         // The recovery point also rises with the log start, over records that were never synced.
-        self.recovery_points.insert(partition.clone(), marks.durable.min(ceiling));
+        self.recovery_points.insert(partition.clone(), log.inner.synced_end(&marks).min(ceiling));
         self.high_watermarks.insert(partition.clone(), marks.high_watermark.offset.min(ceiling));
         // The stored start of a tiered log is in remote storage, and stays as the broker wrote it.
         if log.inner.is_tiered() {
@@ -153,6 +153,9 @@ impl DirInner {
             // Kafka stores the base of the first segment only for a tiered log. After a failure, it is stored all the same.
             if !self.is_only_copy() && which.contains(&LOG_STARTS) {
                 self.background_errors.note("sync-removed-segments", log.inner.sync_removal());
+            }
+            if which.contains(&RECOVERY_POINTS) {
+                self.background_errors.note("sync-indexes", log.inner.sync_sealed_indexes());
             }
             now.update(partition, &log);
         }

@@ -10,11 +10,12 @@
 //! - A recovery writes no last snapshot without producers, and does not warn about a torn one.
 //! - A nearly full disk skips optional writes: trimmed leader epochs, and the `.cut` file for an accepted loss.
 //! - Retention checks a segment's largest timestamp. A segment in which that finds damage expires with the next one.
+//! - Segments are [lean](kseg_segment::SegmentConfig::is_lean), and the indexes of small ones are synced together.
 //!
-//! Two more rules apply only in a directory:
+//! Two rules differ, because a standalone log has a state file in place of a manifest and Kafka's checkpoints:
 //!
-//! - Segments are [lean](kseg_segment::SegmentConfig::is_lean), because it can have more partitions than the process has descriptors.
-//! - An open removes the indexes before the first segment. A standalone log has no manifest, and may need them to find a loss.
+//! - Only in a directory does an open remove the indexes before the first segment. A standalone log may need them to find a loss.
+//! - Only a standalone log omits all empty snapshots, and lets the indexes of its active segment lag. A broker trusts a closed directory.
 
 /// The role of a log's files. It decides what recovery may remove, and what commits a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -12,6 +12,8 @@
 //! For the last column, suppose that the segments end with offset 79 and the journal starts at 100. Either the journal's records wait in
 //! the pending file, or 80 to 99 are filled with empty batches, which accepts their loss.
 
+use kseg_format::Offset;
+
 use super::mode::Mode;
 use crate::embedded::hooks::Repairer;
 
@@ -25,6 +27,8 @@ pub(crate) struct RecoveryMode {
     /// Whether a segment is synced before its successor is created. A crash can then damage only the last one.
     pub(crate) sync_before_roll: bool,
     pub(crate) on_gap: OnGap,
+    /// The offset from which the indexes of sealed segments may lack a sync, if that is below the recovery point.
+    pub(crate) indexed_end: Option<Offset>,
     /// Set if recovery passes damage on a full disk, and resolves overlapping segments.
     pub(crate) repairer: Option<&'static dyn Repairer>,
 }
@@ -36,6 +40,7 @@ impl RecoveryMode {
         protect_durable: true,
         sync_before_roll: true,
         on_gap: OnGap::Wait,
+        indexed_end: None,
         repairer: None,
     };
 }

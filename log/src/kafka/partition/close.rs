@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::BATCH_OVERHEAD;
+use kseg_format::{BATCH_OVERHEAD, Offset};
 use kseg_io_backends::{IoError, OpenHow};
 
 use crate::error::{Error, Result};
@@ -87,6 +87,8 @@ impl Log {
                     .and(self.inner.sync_segments(&segments, durable, active))
                     .and(self.inner.sync_snapshots(&segments, durable, active.next()));
             }
+            first = first
+                .and(self.inner.sync_indexes_between(self.inner.marks().indexed_end, Offset::new(i64::MAX)));
             for segment in segments.as_slice() {
                 let closed = match &mut unsynced {
                     Some(unsynced) => segment.close_unsynced(unsynced),
@@ -106,6 +108,7 @@ impl Log {
                     let mut marks = self.inner.marks.write();
                     let begun = *marks;
                     marks.flushed(end, &begun);
+                    marks.indexed_end = end;
                     if self.inner.mode == Mode::Unreplicated {
                         marks.set_high_watermark(end);
                     }

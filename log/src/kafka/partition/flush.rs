@@ -2,7 +2,7 @@
 //!
 //! - A flush that overlaps a truncation does not advance the durable offset.
 //! - The durable offset does not advance with the log start offset, because recovery may still scan deleted records.
-//! - No recovery point or clean shutdown marker passes a sealed segment whose indexes or producer snapshot are not synced.
+//! - No stored recovery point or clean shutdown marker passes a sealed segment whose indexes or producer snapshot are not synced.
 //! - Neither passes a batch whose leader epoch is not in its file.
 //! - The count of file names that need a directory sync increases before a segment enters the list. A flush reads the list
 //!   first and the count second.
@@ -178,13 +178,11 @@ impl Inner {
             let sealed = active != Some(segment.base_offset());
             let truncations = sealed.then(|| segment.truncations());
             let begin = Instant::now();
-            let flushed = self.fence_on(segment.flush(sealed).map_err(|e| self.wrap(e)));
-            // A segment removed meanwhile need not be durable, and its files may be gone.
-            let left = || !self.segments().as_slice().iter().any(|s| Arc::ptr_eq(s, segment));
-            if flushed.is_err() && !self.fence.is_set() && left() {
-                continue;
-            }
-            flushed?;
+            let flushed = match sealed && self.lets_indexes_wait(segment) {
+                true => Segment::flush_batches(&[segment]).remove(0),
+                false => segment.flush(sealed),
+            };
+            self.unless_removed(segment, flushed)?;
             let took = begin.elapsed();
             if let Some(truncations) = truncations {
                 self.note_roll_synced(segment.base_offset(), truncations)?;
@@ -195,6 +193,18 @@ impl Inner {
             }
         }
         Ok(())
+    }
+
+    /// Takes the result of a sync of `segment`. One that was removed meanwhile need not be durable, and its files may be gone.
+    pub(super) fn unless_removed(
+        &self,
+        segment: &Arc<Segment>,
+        synced: kseg_segment::Result<()>,
+    ) -> Result<()> {
+        let synced = self.fence_on(synced.map_err(|error| self.wrap(error)));
+        let is_listed =
+            || self.segments().get(segment.base_offset()).is_some_and(|own| Arc::ptr_eq(own, segment));
+        if synced.is_err() && !self.fence.is_set() && !is_listed() { Ok(()) } else { synced }
     }
 
     /// Syncs the producer snapshots of the rolls in `[from, to)`. Recovery starts from such a snapshot.

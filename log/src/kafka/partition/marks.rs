@@ -55,6 +55,8 @@ pub(crate) struct Marks {
     /// All records below this offset are synced. Unlike `recovery_point`, it does not advance with the log
     /// start, because recovery may still scan deleted records.
     pub(crate) durable: Offset,
+    /// The indexes of the segments before the one with this offset are synced. See [`sealed_indexes`](super::sealed_indexes).
+    pub(crate) indexed_end: Offset,
     /// The segment list's swap count that the cached locations are valid for.
     pub(crate) swaps: u64,
     /// Counts truncations.
@@ -122,6 +124,7 @@ impl Marks {
         self.log_end = Mark { offset, place: Some(place) };
         self.recovery_point = self.recovery_point.min(offset);
         self.durable = self.durable.min(offset);
+        self.indexed_end = self.indexed_end.min(offset);
     }
 
     /// Sets the log end after a truncation removed the records at or above `from`.
@@ -190,6 +193,7 @@ mod tests {
             first_unstable: None,
             recovery_point: Offset::ZERO,
             durable: Offset::ZERO,
+            indexed_end: Offset::ZERO,
             swaps: 0,
             truncations: 0,
             dropped_from: None,

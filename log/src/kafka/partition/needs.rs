@@ -157,7 +157,7 @@ impl Inner {
     }
 
     fn write_needs(&self, stored: &mut Needs, next: Needs, is_durable: bool) -> Result<()> {
-        let (mut file, _) = SlotFile::open(self.backend.clone(), self.dir.join(NEEDS))?;
+        let mut file = SlotFile::new(self.backend.clone(), self.dir.join(NEEDS));
         if is_durable {
             file.store(&next.encode())?;
         } else {

@@ -10,6 +10,8 @@
 //! the recorded size. Without that file, it recovers from the recovery point in its data directory's checkpoint. Without either, it checks
 //! all segments, or only the last one if a producer snapshot within that segment shows that the log was closed before.
 //!
+//! An unreplicated log leaves that file unchanged at a clean open. Its first append makes the segment longer, which shows a later crash.
+//!
 //! # After a clean shutdown
 //!
 //! Sealed segments are not read. In the last segment, only the batch framing after the last index entry is checked.
@@ -53,7 +55,7 @@ use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::checkpoint::parse_epochs;
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::internal::DirAnchor;
-use kseg_io_backends::{Backend, Held, Kind, OpenHow, Verdict};
+use kseg_io_backends::{Backend, Entry, Held, Kind, OpenHow, Verdict};
 use kseg_segment::FileKind;
 use tracing::info;
 
@@ -64,6 +66,7 @@ use crate::files::config::folder_settings::FolderSettings;
 use crate::files::dir_lock::{HeldByCaller, LOCK};
 use crate::files::start_file::StartFile;
 use crate::files::state::LogState;
+use crate::inspect::read_only::left_over::has;
 use crate::inspect::read_only::lone::{data_dir_of, named_path, parent_of};
 use crate::kafka::config::{ConfigResolver, LogConfig};
 use crate::kafka::dir_shared::DirShared;
@@ -93,7 +96,7 @@ use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 use crate::{file_limits, own_files};
 
 pub(crate) use self::gaps::check_end_of_rolling_log;
-use self::identity::identify;
+use self::identity::{identify, refuse_data_dir};
 pub use self::replacements::finish_folder;
 use self::replacements::{Folder, SegmentFile};
 pub use self::report::LoadReport;
@@ -258,7 +261,7 @@ impl Log {
         options.config.validate_if_tiered(options.config.remote_storage_enable)?;
         let named = if owner == Owner::DataDir { dir.into() } else { named_path(&*options.backend, dir) };
         let dir = &*named;
-        let (partition, kind) = identify(&*options.backend, dir, owner, mode.role)?;
+        let (partition, kind) = identify(dir, owner, mode.role)?;
 
         let claim = claim_folder(&*options.backend, dir)?;
         let FolderAccess { lock, removals, data_dir } = match &shared {
@@ -271,7 +274,10 @@ impl Log {
                 let (anchor, _) = DirAnchor::lock(&options.backend, dir, |_| Ok(Box::new(HeldByCaller)))?;
                 FolderAccess { lock, removals: anchor_options(&mut options, &anchor, dir), data_dir: None }
             }
-            None => lock_folder(dir, owner, &mut options)?,
+            None => lock_folder(dir, owner, &mut options).or_else(|locked| {
+                refuse_data_dir(dir, &options.backend.names().list_names(dir).unwrap_or_default())?;
+                Err(locked)
+            })?,
         };
 
         let mut report = LoadReport::default();
@@ -279,7 +285,11 @@ impl Log {
         if let Some(root) = visited {
             hooks::before_visit(&*options.backend, root, &mut report)?;
         }
-        prepare_folder(&*options.backend, dir, owner)?;
+        let mut entries = options.backend.names().list(dir)?;
+        if owner != Owner::DataDir {
+            refuse_data_dir(dir, &entries)?;
+        }
+        prepare_folder(&*options.backend, dir, owner, &entries)?;
         let takeover = match visited {
             Some(root) if owner == Owner::Log && mode.protect_durable => {
                 hooks::Takeover::begin(&*options.backend, root, &partition)?
@@ -291,9 +301,12 @@ impl Log {
         let durable_end = takeover.as_ref().map_or(Offset::ZERO, |takeover| takeover.durable_end);
         let place = Place { dir, partition: &partition, data_dir: data_dir.as_deref() };
         let StoredState { checkpoint, is_contiguous, settings } =
-            apply_stored(place, owner, durable_end, &mut options, &mut report)?;
+            apply_stored(place, owner, durable_end, &mut entries, &mut options, &mut report)?;
 
-        let start_file = StartFile::read(&*options.backend, dir)?;
+        let start_file = match has(&entries, own_files::LOG_START) {
+            true => StartFile::read(&*options.backend, dir)?,
+            false => StartFile::missing(),
+        };
         let is_start_unsynced = !claims_clean && start_file.offset() > Some(given_start);
         options.log_start_offset = options.log_start_offset.max(start_file.offset().unwrap_or(Offset::ZERO));
         let epochs = read_epochs(&*options.backend, dir).map_err(|error| match error {
@@ -305,7 +318,8 @@ impl Log {
 
         let OpenOptions { clean, log_start_offset, recovery_point, producer_expiration_check_ms, .. } =
             options;
-        let start = LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint, is_contiguous };
+        let start =
+            LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint, is_contiguous, entries };
         let observer = options.observer.take();
         let folder = LockedFolder { partition, data_dir, start_file, checkpoint, epochs, claim, lock };
         let inner = Inner::new(dir, folder, options, mode, shared, removals);
@@ -329,8 +343,14 @@ impl Log {
         if owner == Owner::Log && !clean && mode.role == Mode::Replica {
             report.uncommitted = marks.high_watermark.offset..marks.log_end.offset;
         }
-        if owner == Owner::DataDir && clean && report.has_no_changes() {
-            inner.note_intact();
+        if clean && report.has_no_changes() {
+            // Only kseg's own close has synced the folder.
+            let was_own_close = inner.recorder.is_standalone()
+                && checkpoint.is_some_and(|stored| stored.complete_from.is_some())
+                || (mode.role.is_only_copy() && hooks::is_claimed_gapless(&inner));
+            if owner == Owner::DataDir || was_own_close {
+                inner.note_intact(was_own_close);
+            }
         }
         report.log_events(dir);
         info!(
@@ -355,7 +375,9 @@ impl Log {
         if let Some(takeover) = takeover {
             takeover.finish(&*log.inner.reader_backend).inspect_err(|_| log.abandon())?;
         }
-        log.inner.active()?.suspend();
+        if log.inner.shared.is_some() {
+            log.inner.active()?.suspend();
+        }
         log.inner.expire_producers_every(producer_expiration_check_ms);
         log.inner.restart_flush_timer();
         log.reserve_for_compaction();
@@ -422,16 +444,14 @@ fn anchor_options(options: &mut OpenOptions, anchor: &DirAnchor, dir: &Path) -> 
 }
 
 /// Fails if the log needs a repair first. Makes the path of a new standalone log durable.
-fn prepare_folder(backend: &dyn Backend, dir: &Path, owner: Owner) -> Result<()> {
-    let names = backend.names();
-    let marker = dir.join(own_files::REPAIR_UNFINISHED);
-    if names.stat(&marker)?.is_some() {
+fn prepare_folder(backend: &dyn Backend, dir: &Path, owner: Owner, entries: &[Entry]) -> Result<()> {
+    if has(entries, own_files::REPAIR_UNFINISHED) {
         let cause = "a repair was interrupted; run `kseg repair --write` again".to_owned();
-        return Err(Error::Metadata { path: marker, cause });
+        return Err(Error::Metadata { path: dir.join(own_files::REPAIR_UNFINISHED), cause });
     }
-    if owner == Owner::Log && names.stat(&dir.join(LEADER_EPOCHS))?.is_none() {
+    if owner == Owner::Log && !has(entries, LEADER_EPOCHS) {
         // This is the first open, and the caller may have created the directories.
-        names.sync_ancestors(dir)?;
+        backend.names().sync_ancestors(dir)?;
     }
     Ok(())
 }
@@ -459,6 +479,7 @@ fn apply_stored(
     place: Place<'_>,
     owner: Owner,
     durable_end: Offset,
+    entries: &mut Vec<Entry>,
     options: &mut OpenOptions,
     report: &mut LoadReport,
 ) -> Result<StoredState> {
@@ -472,8 +493,12 @@ fn apply_stored(
             if let Some(root) = data_dir {
                 checkpoint::remove_marker(&*options.backend, root, report)?;
             }
-            StoredState { settings: single.settings, ..LogState::load(place, durable_end, options, report)? }
+            StoredState {
+                settings: single.settings,
+                ..LogState::load(place, durable_end, entries, options, report)?
+            }
         }
+        Owner::DataDir if !has(entries, own_files::STATE) => StoredState::default(),
         Owner::DataDir => {
             StoredState { checkpoint: LogState::adopt(dir, options)?, ..StoredState::default() }
         }
@@ -508,6 +533,7 @@ struct LoadStart {
     recovery_point: Offset,
     checkpoint: Option<LogState>,
     is_contiguous: bool,
+    entries: Vec<Entry>,
 }
 
 impl Inner {
@@ -549,6 +575,7 @@ impl Inner {
                 first_unstable: None,
                 recovery_point: options.recovery_point,
                 durable: options.recovery_point,
+                indexed_end: Offset::ZERO,
                 swaps: 0,
                 truncations: 0,
                 dropped_from: None,
@@ -573,6 +600,7 @@ impl Inner {
                 rolled_for_append: None,
                 active_created_ms: None,
                 flush_timer: Default::default(),
+                spare_list: Default::default(),
                 exclusive: None,
                 appends: 0,
                 observer: None,
@@ -620,7 +648,8 @@ impl Inner {
         observer: Option<Observer>,
         report: &mut LoadReport,
     ) -> Result<Offset> {
-        let LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint, is_contiguous } = start;
+        let LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint, is_contiguous, entries } =
+            start;
         let mut resumed_at = Offset::ZERO;
         self.locked(|writer, deferred| {
             let mut loading = Loading {
@@ -647,12 +676,14 @@ impl Inner {
                 complete_from: None,
             };
             let loaded =
-                loading.finish_swaps().and_then(|files| loading.load(writer, deferred, kind, &files));
+                loading.finish_swaps(entries).and_then(|files| loading.load(writer, deferred, kind, &files));
             let loaded = loaded.and_then(|()| {
                 let Some(checkpoint) = checkpoint else { return Ok(()) };
                 self.marks.write().set_high_watermark(checkpoint.high_watermark);
                 self.high_watermark_moved(writer);
-                self.recorder.opened(self, loading.complete_from)
+                let is_as_closed =
+                    loading.clean && !loading.report.has_topic_id && loading.report.has_no_changes();
+                self.recorder.opened(self, loading.complete_from, is_as_closed)
             });
             let doubts = std::mem::take(&mut loading.doubts);
             (report.doubts, report.more_doubts) = doubts.into_parts();
@@ -740,8 +771,8 @@ impl Loading<'_> {
     }
 
     /// Resolves interrupted swaps, and returns the remaining files. One may have restarted the log at a lower offset.
-    fn finish_swaps(&mut self) -> Result<Vec<SegmentFile>> {
-        let (files, start) = self.folder().finish_swaps()?;
+    fn finish_swaps(&mut self, entries: Vec<Entry>) -> Result<Vec<SegmentFile>> {
+        let (files, start) = self.folder().finish_swaps(entries)?;
         let Some(start) = start else { return Ok(files) };
 
         self.log_start = start;
@@ -779,6 +810,7 @@ impl Loading<'_> {
         }
         let known_end = self.split_and_recover(writer, deferred, kind)?;
         self.check_recovered_segments(known_end)?;
+        self.rebuild_unsynced_indexes()?;
 
         self.ensure_active_segment()?;
         let log = self.log;
@@ -830,6 +862,7 @@ impl Loading<'_> {
             marks.high_watermark = Mark::at(log_start);
             marks.recovery_point = recovery_point.max(log_start).min(log_end.max(log_start));
             marks.durable = recovery_point;
+            marks.indexed_end = recovery_point;
         }
 
         self.load_producers(writer, log_start, log_end)?;
@@ -954,9 +987,13 @@ impl Loading<'_> {
             // Makes the newest snapshot a stray too. It may be torn, and this recovery has not read it.
             bases.insert(Offset::new(i64::MAX));
         }
-        // Removing the strays lists the snapshots.
+        let has_snapshots = self.present.iter().any(|&(_, kind)| kind == FileKind::Snapshot)
+            || writer.producers.latest_snapshot().is_some();
         writer.producers = ProducerState::new(log.producer_expiration_ms);
-        log.remove_stray_snapshots(writer, &bases)?;
+        // Removing the strays lists the snapshots.
+        if has_snapshots || !self.clean {
+            log.remove_stray_snapshots(writer, &bases)?;
+        }
         if self.has_no_producers {
             log.restart_without_producers(writer, log_start, log_end)?;
         } else {

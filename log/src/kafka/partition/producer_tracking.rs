@@ -228,8 +228,16 @@ impl Inner {
         Snapshots::new(&*self.backend, &self.dir)
     }
 
-    /// Writes a snapshot of the current producer state, unless one exists. Returns the offset of a new one.
+    /// Writes a snapshot of the current producer state, unless one exists or the recorder replaces it. Returns the offset of a new one.
     pub(crate) fn take_snapshot(&self, writer: &mut Writer, durable: bool) -> Result<Option<Offset>> {
+        let end = writer.producers.map_end();
+        if let Some(first) = writer.producers.empty_since()
+            && self.recorder.had_no_producers(first, end)
+        {
+            self.snapshot_syncs.note_written(end, true, self.marks().durable);
+            return Ok(None);
+        }
+
         let taken = writer.producers.take_snapshot(&mut self.snapshots(), durable);
         match taken {
             Ok(Some(offset)) => self.snapshot_syncs.note_written(offset, durable, self.marks().durable),
@@ -423,7 +431,7 @@ impl Inner {
         self.reload_producers(writer, log_start..end, false, &mut doubts)?;
 
         if was_empty && replay == Replay::IfProducers {
-            writer.producers.set_map_end(end);
+            writer.producers.skip_expired(end);
         }
         self.replay_into_writer(&self.segments(), writer, end, &mut doubts)?;
         self.end_compacted_transactions(&mut writer.producers, self.marks().high_watermark.offset)?;
@@ -450,7 +458,9 @@ impl Inner {
         doubts: &mut ReplayWarnings,
     ) -> Result<()> {
         let first = self.replay_start(&log);
+        let end = log.end;
         let discarded = writer.producers.reload(&mut self.snapshots(), first, log, self.clock.now_ms())?;
+        self.skip_without_producers(&mut writer.producers, end);
 
         // A crash can leave a snapshot unwritten, and a store's own records have no producer state.
         if clean || !self.mode.is_only_copy() {
@@ -460,6 +470,13 @@ impl Inner {
             }
         }
         Ok(())
+    }
+
+    /// Saves the replay of the batches before `end` after which the log had no producers.
+    fn skip_without_producers(&self, state: &mut ProducerState, end: Offset) {
+        if let Some(offset) = self.recorder.last_without_producers(end) {
+            state.skip_to_empty(offset);
+        }
     }
 
     /// Replays the batches up to `end`. Takes snapshots there, and at the base offsets of the last two `segments`.
@@ -497,6 +514,7 @@ impl Inner {
         // A corrupt snapshot is reported later, when it is deleted.
         let earlier = log_start..offsets.start;
         let _ = state.reload(&mut store, self.replay_start(&earlier), earlier, self.clock.now_ms())?;
+        self.skip_without_producers(&mut state, offsets.start);
 
         let from = state.map_end().min(offsets.start);
         for segment in self.segments().range(from, offsets.end)? {

@@ -36,6 +36,7 @@ pub(crate) struct Recorder {
     state: Option<StateFile>,
     start: StartFile,
     claim: Option<hooks::Claim>,
+    is_standalone: bool,
 }
 
 /// # Opening and closing
@@ -53,7 +54,8 @@ impl Recorder {
             let is_needed = dir.is_none() || (stored.complete_from.is_some() && !is_claimed);
             StateFile::new(stored, mode.protect_durable && is_needed)
         });
-        Recorder { state, start, claim: dir.and_then(hooks::Claim::new) }
+        let is_standalone = dir.is_none() && state.as_ref().is_some_and(|state| state.is_evidence);
+        Recorder { state, start, claim: dir.and_then(hooks::Claim::new), is_standalone }
     }
 
     /// Returns whether the log has a state file.
@@ -64,6 +66,11 @@ impl Recorder {
     /// Returns whether the state file shows which records must exist. Otherwise it only shortens a recovery.
     pub(super) fn has_own_evidence(&self) -> bool {
         self.evidence().is_some()
+    }
+
+    /// Returns whether the state file is the only evidence, so that no other program trusts the log's files without a check.
+    pub(super) fn is_standalone(&self) -> bool {
+        self.is_standalone
     }
 
     /// Returns whether any part shows which segments must exist.
@@ -86,8 +93,16 @@ impl Recorder {
     }
 
     /// Records a loaded log, whose segments reach each other from `complete_from` on.
-    pub(super) fn opened(&self, log: &Arc<Inner>, complete_from: Option<Offset>) -> Result<()> {
-        self.state.as_ref().map_or(Ok(()), |state| state.opened(log, complete_from))
+    ///
+    /// A standalone log that `is_as_closed` writes nothing. Its close remains a lower bound until a file is added or removed.
+    pub(super) fn opened(
+        &self,
+        log: &Arc<Inner>,
+        complete_from: Option<Offset>,
+        is_as_closed: bool,
+    ) -> Result<()> {
+        let may_stay_closed = is_as_closed && self.is_standalone;
+        self.state.as_ref().map_or(Ok(()), |state| state.opened(log, complete_from, may_stay_closed))
     }
 
     /// Takes back the offset of a failed deletion, which the record of the close would not vouch for.
@@ -112,7 +127,10 @@ impl Recorder {
 impl Recorder {
     /// Records the durable `end` of a flush that has `begun` with these marks.
     pub(super) fn flushed(&self, log: &Inner, end: Offset, begun: &Marks) -> Result<()> {
-        if end > begun.durable {
+        // A full disk has kept an open or a roll from doing this.
+        if end > begun.durable
+            && self.state.as_ref().is_some_and(|state| !state.is_evidence || state.has_outdated_close(log))
+        {
             self.withdraw_close(log)?;
         }
 
@@ -123,6 +141,26 @@ impl Recorder {
             state.flushed(log, end, begun);
         }
         Ok(())
+    }
+
+    /// Prepares for a new segment. A full disk leaves that to the next flush.
+    pub(super) fn before_roll(&self, log: &Inner) -> Result<()> {
+        log.tolerate_full_disk(self.withdraw_close(log))
+    }
+
+    /// Returns the highest offset up to `end` at which the log is known to have had no producers.
+    pub(super) fn last_without_producers(&self, end: Offset) -> Option<Offset> {
+        let (first, last) = self.state.as_ref()?.no_producers()?;
+        (first <= end).then_some(last.min(end))
+    }
+
+    /// Records that the log had no producers from `first` to `last`. Returns `false` if it needs a snapshot for that.
+    pub(super) fn had_no_producers(&self, first: Offset, last: Offset) -> bool {
+        match &self.state {
+            Some(state) if self.is_standalone => state.note_no_producers(first, last),
+            _ => return false,
+        }
+        true
     }
 
     /// Schedules a write of the state after the flush of a roll, so that recovery can skip the sealed segment.
@@ -189,6 +227,7 @@ impl Recorder {
 impl Recorder {
     /// Durably reduces the segments with these `bases` to the offsets that the `new` ones reach, until [`swapped`](Self::swapped).
     pub(super) fn before_swap(&self, log: &Inner, bases: Range<Offset>, new: &[Finished]) -> Result<()> {
+        self.withdraw_close(log)?;
         self.claim.as_ref().map_or(Ok(()), |claim| claim.withdraw_segments(log, bases, new))
     }
 

@@ -3,8 +3,8 @@
 //! A store bounds its unwritten data with `dirty`, and a roll syncs before it continues. The sync is then short, and a power
 //! loss leaves no gap. Plain `std` keeps Kafka's behaviour.
 //!
-//! Only the batches must be durable before the next segment exists. The indexes and the snapshot follow in the background. Every
-//! flush syncs them before the recovery point passes the segment, and until then a recovery rebuilds them, after a kill too.
+//! Only the batches must be durable before the next segment exists, and the folder before the roll returns. The snapshot follows in the
+//! background, and so do the indexes unless they [wait](super::sealed_indexes). Until then a recovery rebuilds them, after a kill too.
 
 use std::sync::Arc;
 
@@ -130,6 +130,7 @@ impl Inner {
             return Ok(base);
         }
 
+        self.recorder.before_roll(self)?;
         let segments = self.segments();
         let sealed_size = active.size();
         let (sealed_base, truncations) = (active.base_offset(), active.truncations());
@@ -161,7 +162,13 @@ impl Inner {
                 return Err(self.fenced());
             }
 
-            for kind in FileKind::OF_SEGMENT {
+            // The first append of a standalone log meets the files in the place of the other two indexes.
+            let kinds = if self.recorder.is_standalone() {
+                &[FileKind::Log, FileKind::TxnIndex][..]
+            } else {
+                &FileKind::OF_SEGMENT
+            };
+            for &kind in kinds {
                 let path = self.dir.join(file_name(base, kind, Suffix::None));
                 if clear_name(&*self.backend, &path, kind)? {
                     let why = "removed a stale file that had the new segment's name";
@@ -192,7 +199,8 @@ impl Inner {
             }
             if avoids_new_files { self.successor_of(&active, base)? } else { self.new_segment(base)? }
         };
-        *self.segments.write() = Arc::new(segments.with(segment));
+        drop(segments);
+        writer.spare_list.publish(&self.segments, segment);
         {
             let mut marks = self.marks.write();
             marks.log_end.place = Some(LogPosition { segment: base, position: 0 });
@@ -227,6 +235,7 @@ impl Inner {
             log.settle_durable();
             // A concurrent flush may have synced the segment while it was still active.
             let flushed = flushed.and_then(|()| log.note_roll_synced(sealed_base, truncations));
+            let flushed = flushed.and_then(|()| log.limit_waiting_indexes());
             let flushed = flushed.and_then(|()| log.release_left_behind());
             if !matches!(flushed, Err(Error::Closed { .. })) {
                 log.background_errors.note("flush-log", flushed);

@@ -2,8 +2,8 @@
 //!
 //! A segment enters the list before any offset points into it, and the log start moves before a segment leaves.
 //!
-//! Only the last segment of a loaded log changes, so the list keeps a summary of the others. A change of the list takes time in
-//! proportion to its length, and a query does not.
+//! Only the last segment of a loaded log changes, so the list keeps a summary of the others. A roll and a query take
+//! the same time for any length. Other changes copy the list.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,6 +15,7 @@ use kseg_segment::Segment;
 
 use crate::error::{Error, Result};
 use crate::kafka::partition::marks::LogPosition;
+use crate::kafka::partition::versioned::Versioned;
 
 /// Segments in ascending order of their base offsets.
 #[derive(Clone, Debug, Default)]
@@ -30,7 +31,51 @@ pub(crate) struct Segments {
     swaps: u64,
 }
 
+/// The list that the last roll has replaced because it was in use, with the version of its successor.
+///
+/// Once its readers are done, a later roll extends it instead of copying the current one.
+#[derive(Debug, Default)]
+pub(super) struct SpareList(Option<(Arc<Segments>, u64)>);
+
+impl SpareList {
+    /// Makes `segment` the active one of the `published` list. The caller holds the writer lock.
+    pub(super) fn publish(&mut self, published: &Versioned<Arc<Segments>>, segment: Arc<Segment>) {
+        let mut list = published.write();
+        // Any other change has made the spare list more than a prefix.
+        let mut spare =
+            self.0.take().filter(|(_, version)| version + 1 == published.version()).map(|(spare, _)| spare);
+
+        if list.bases.last() >= Some(&segment.base_offset()) {
+            *list = Arc::new(list.with(segment));
+            return;
+        }
+        if Arc::get_mut(&mut list).is_none() {
+            let mut next = spare.and_then(Arc::into_inner).unwrap_or_else(|| Segments::clone(&list));
+            for missing in &list.list[next.list.len()..] {
+                next.push(Arc::clone(missing));
+            }
+            spare = Some(std::mem::replace(&mut *list, Arc::new(next)));
+        }
+
+        Arc::get_mut(&mut list).expect("no reader has the list").push(segment);
+        self.0 = spare.map(|spare| (spare, published.version()));
+    }
+}
+
 impl Segments {
+    /// Adds a segment after the last one, which is sealed.
+    fn push(&mut self, segment: Arc<Segment>) {
+        debug_assert!(self.bases.last() < Some(&segment.base_offset()));
+        if self.active().is_some_and(|sealed| !sealed.may_have_aborted()) {
+            self.with_aborts.pop();
+        }
+
+        self.with_aborts.push(self.list.len());
+        self.sizes_before.push(self.size());
+        self.bases.push(segment.base_offset());
+        self.list.push(segment);
+    }
+
     fn of_sorted(list: Vec<Arc<Segment>>, swaps: u64) -> Segments {
         let bases = Vec::from_iter(list.iter().map(|segment| segment.base_offset()));
         debug_assert!(bases.is_sorted_by(|a, b| a < b));
@@ -212,6 +257,34 @@ mod tests {
         assert_eq!(range(&list, 250, 300), Some(vec![200]));
         assert_eq!(range(&list, 0, 201), Some(vec![0, 100, 200]));
         assert_eq!(range(&list, 150, 50), None);
+    }
+
+    #[test]
+    fn rolls_next_to_a_reader_use_two_lists() {
+        let all = list(&Vec::from_iter(0..40));
+        let published = Versioned::new(Arc::new(Segments::default()));
+        let mut spare = SpareList::default();
+        let mut copies = 0;
+
+        for (count, segment) in all.as_slice().iter().enumerate() {
+            let reader = Arc::clone(&published.read());
+            let owners = all.as_slice().first().map(Arc::strong_count);
+            let had_spare = spare.0.is_some();
+            spare.publish(&published, Arc::clone(segment));
+
+            copies += usize::from(!had_spare);
+            assert!(count < 2 || owners == all.as_slice().first().map(Arc::strong_count));
+            assert_eq!(reader.as_slice().len(), count);
+            assert_eq!(bases(published.read().as_slice()), bases(&all.as_slice()[..=count]));
+        }
+        assert_eq!(copies, 1);
+
+        // A deletion makes the spare list useless.
+        let rest = published.read().without(|segment| segment.base_offset().get() < 39);
+        *published.write() = Arc::new(rest);
+        let _reader = Arc::clone(&published.read());
+        spare.publish(&published, Arc::clone(&list(&[50]).as_slice()[0]));
+        assert_eq!(bases(published.read().as_slice()), [39, 50]);
     }
 
     #[test]

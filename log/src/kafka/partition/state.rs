@@ -208,13 +208,19 @@ impl Inner {
         if self.check_writable().is_err() {
             return Ok(0);
         }
-        let recovery_point = self.marks().recovery_point;
+        let marks = self.marks();
         let segments = self.segments();
         let mut idle = Vec::new();
         for pair in choose(segments.as_slice()) {
             // A segment is durable if its successor starts at or below the recovery point.
-            if pair[1].base_offset() <= recovery_point && pair[0].is_idle().map_err(|e| self.wrap(e))? {
-                idle.push(pair[0].clone());
+            let end = pair[1].base_offset();
+            if end > marks.recovery_point {
+                continue;
+            }
+            // The check for idleness would sync the indexes.
+            let has_waiting_indexes = end > marks.indexed_end && self.lets_indexes_wait(&pair[0]);
+            if has_waiting_indexes || pair[0].is_idle().map_err(|e| self.wrap(e))? {
+                idle.push((pair[0].clone(), has_waiting_indexes));
             }
         }
         if idle.is_empty() {
@@ -223,7 +229,10 @@ impl Inner {
         // Take the writer lock, because a truncation could make one of the segments active.
         self.locked(|_, _| {
             let open = self.check_writable().is_ok();
-            Ok(if open { idle.iter().filter(|segment| segment.rest()).count() } else { 0 })
+            let release = |(segment, keeps_indexes): &&(Arc<Segment>, bool)| {
+                if *keeps_indexes { segment.release_file() } else { segment.rest() }
+            };
+            Ok(if open { idle.iter().filter(release).count() } else { 0 })
         })
     }
 

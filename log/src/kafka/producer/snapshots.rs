@@ -149,8 +149,32 @@ impl ProducerState {
         self.forget_all();
         self.map_end = first;
         let discarded = self.load(store, now_ms)?;
+        self.empty_since = self.is_empty().then_some(self.map_end);
         self.last_snapshot = self.latest_snapshot().unwrap_or(log.start).max(log.start);
         Ok(discarded)
+    }
+
+    /// Continues at `offset` as if it had an empty snapshot, unless the state already ends there or later.
+    pub(crate) fn skip_to_empty(&mut self, offset: Offset) {
+        if offset > self.map_end {
+            self.forget_all();
+            self.map_end = offset;
+            self.empty_since = Some(offset);
+        }
+    }
+
+    /// Moves the end to `offset` without a replay. The batches in between may have had producers that have expired.
+    pub(crate) fn skip_expired(&mut self, offset: Offset) {
+        if offset != self.map_end {
+            self.map_end = offset;
+            self.empty_since = None;
+        }
+    }
+
+    /// Returns the offset from which the state has been empty, or `None` if it is not empty.
+    pub(crate) fn empty_since(&mut self) -> Option<Offset> {
+        let map_end = self.map_end;
+        self.is_empty().then(|| (*self.empty_since.get_or_insert(map_end)).min(map_end))
     }
 
     /// Loads the newest valid snapshot, if there is one.

@@ -35,7 +35,14 @@ impl KeptFile {
         // A simulation would rarely get to the usual number.
         let opens_min = if is_simulated() { 2 } else { 8 };
         self.opens = self.opens.saturating_add(1);
-        if self.opens < opens_min || !is_limited(backend) {
+        if self.opens >= opens_min {
+            self.keep(backend, file);
+        }
+    }
+
+    /// Keeps `file` open until the process needs the descriptor.
+    pub(crate) fn keep(&mut self, backend: &dyn Backend, file: &Arc<dyn RawFile>) {
+        if !is_limited(backend) {
             return;
         }
 

@@ -24,6 +24,10 @@ const WRITE_MAX: usize = 2 * BLOCK_LEN;
 impl<K: Kind> LazyIndex<K> {
     /// Writes the entries that are only in memory. After an error they stay there.
     pub(crate) fn write(&self) -> Result<()> {
+        self.write_to(|state| self.open_for_entries(state))
+    }
+
+    fn write_to(&self, open_file: impl FnOnce(&mut FileState) -> Result<Arc<dyn RawFile>>) -> Result<()> {
         let Some(open) = self.open.as_ref().filter(|open| matches!(open.storage, Storage::Blocks(_))) else {
             return Ok(());
         };
@@ -33,7 +37,7 @@ impl<K: Kind> LazyIndex<K> {
             return Ok(());
         }
 
-        let file = self.open_for_entries(&mut state)?;
+        let file = open_file(&mut state)?;
         while state.written < used {
             let end = used.min(state.written + WRITE_MAX);
             if let Err(error) = write_at(&*file, state.written, open.copy(state.written..end)) {
@@ -53,6 +57,7 @@ impl<K: Kind> LazyIndex<K> {
     fn open_for_entries(&self, state: &mut FileState) -> Result<Arc<dyn RawFile>> {
         if let Some(file) = state.kept.get() {
             if file.len()? == state.len {
+                self.changed.store(true, Ordering::Relaxed);
                 return Ok(file);
             }
             state.kept = KeptFile::default();
@@ -74,9 +79,24 @@ impl<K: Kind> LazyIndex<K> {
             return Ok(());
         }
 
-        self.overwrite(&vec![0; K::ENTRY_LEN])?;
+        let zeros = vec![0; K::ENTRY_LEN];
+        if !self.write_first_entry(&zeros) {
+            self.overwrite(&zeros)?;
+        }
         self.set_unsaved(false);
         self.pad()
+    }
+
+    /// Writes `entry` to an empty file that is kept open, and returns whether that has worked.
+    fn write_first_entry(&self, entry: &[u8]) -> bool {
+        let Some(open) = &self.open else { return false };
+        let mut state = open.file.lock();
+        let Some(file) = state.kept.get().filter(|_| state.len == 0) else { return false };
+
+        self.changed.store(true, Ordering::Relaxed);
+        state.has_slot = write_at(&*file, 0, entry.to_vec()).is_ok();
+        state.len = if state.has_slot { entry.len() as u64 } else { 0 };
+        state.has_slot
     }
 
     /// Makes `entry` the only contents of the file. For this call, a store can use its reserve.
@@ -108,9 +128,10 @@ impl<K: Kind> LazyIndex<K> {
     /// Writes the entries, and reduces the file and the capacity to them.
     pub(crate) fn trim(&mut self) -> Result<()> {
         self.unmap();
-        self.close_file();
         self.set_unsaved(false);
-        match self.trim_file() {
+        let trimmed = self.trim_file();
+        self.close_file();
+        match trimmed {
             Err(error) if self.can_do_without_file(&error) && self.is_all_in_memory() => {
                 self.keep_in_memory()?
             }
@@ -125,19 +146,28 @@ impl<K: Kind> LazyIndex<K> {
     }
 
     fn trim_file(&mut self) -> Result<()> {
-        match self.write() {
-            Err(error) if error.has_verdict(Verdict::NoSpace) => self.drop_unwritten()?,
-            written => written?,
+        let Some(open) = &self.open else { return Ok(()) };
+        if self.has_changed() || !self.is_written() {
+            // Another program may have changed the length, or removed the file.
+            let found = self.file_len()?.unwrap_or(u64::MAX);
+            let mut state = open.file.lock();
+            if std::mem::replace(&mut state.len, found) != found {
+                state.kept = KeptFile::default();
+            }
         }
 
-        let Some(open) = &self.open else { return Ok(()) };
-        let used = open.used();
-        if self.has_changed() {
-            // Another program may have changed the length too.
-            let found = self.file_len()?;
-            open.file.lock().len = found.unwrap_or(u64::MAX);
+        let written = self.write_to(|state| {
+            self.changed.store(true, Ordering::Relaxed);
+            state.kept.get().map_or_else(|| self.open_for_change(state), Ok)
+        });
+        match written {
+            Err(error) if error.has_verdict(Verdict::NoSpace) => {
+                self.close_file();
+                self.drop_unwritten()?;
+            }
+            written => written?,
         }
-        self.set_file_len(used)
+        self.set_file_len(self.used())
     }
 
     /// Returns whether the index may stay in memory after `error`.

@@ -17,7 +17,7 @@ fn run(disk: &Arc<Metered>, topic: &str) {
 }
 
 #[test]
-fn a_run_with_one_append_takes_ten_syncs() {
+fn a_run_with_one_append_takes_nine_syncs() {
     with_fixed_schedule(|| {
         let disk = Arc::new(Metered::new(memory()));
         run(&disk, "t");
@@ -32,7 +32,7 @@ fn a_run_with_one_append_takes_ten_syncs() {
         };
         let tallies = disk.tallies();
         let syncs: u64 = tallies.iter().map(|((call, _), tally)| syncs_of(*call) * tally.calls).sum();
-        assert_eq!(syncs, 10, "{tallies:?}");
+        assert_eq!(syncs, 9, "{tallies:?}");
     });
 }
 

@@ -328,7 +328,7 @@ fn an_open_that_accepts_a_damaged_last_frame_reports_and_saves_it() {
             assert!(store.recovery().to_string().contains("lost offsets 2 to 2"), "{}", store.recovery());
             assert_eq!(killed.missing(&partition), [2]);
 
-            let files = killed.disk.names().list(ROOT.as_ref()).unwrap();
+            let files = killed.disk.names().list(&killed.root).unwrap();
             let mut names = files.iter().filter_map(|file| file.name.to_str());
             let saved = killed.read(names.find(|name| name.ends_with(".cut")).unwrap());
             assert!(saved == damaged[3 * FRAME..4 * FRAME] || saved == damaged, "byte {byte}");

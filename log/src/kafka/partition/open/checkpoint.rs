@@ -5,7 +5,7 @@ use std::path::Path;
 use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::metadata_files::CleanShutdown;
-use kseg_io_backends::Backend;
+use kseg_io_backends::{Backend, Entry};
 use kseg_segment::FileKind;
 
 use super::{LoadReport, OpenOptions, Place, StoredState};
@@ -23,22 +23,22 @@ impl LogState {
     pub(super) fn load(
         place: Place<'_>,
         durable_end: Offset,
+        entries: &mut Vec<Entry>,
         options: &mut OpenOptions,
         report: &mut LoadReport,
     ) -> Result<StoredState> {
         let Place { dir, partition, data_dir } = place;
         let backend = &*options.backend;
         let stored = LogState::read(backend, dir)?;
-        let mut entries = backend.names().list(dir)?;
 
         let closed =
-            stored.map(|stored| ClosedFolder::of_log(backend, dir, &stored, &entries)).transpose()?.flatten();
+            stored.map(|stored| ClosedFolder::of_log(backend, dir, &stored, entries)).transpose()?.flatten();
         if let Some(closed) = &closed {
-            let paths = left_over::take_all(backend, dir, &closed.claim, &mut entries)?;
+            let paths = left_over::take_all(backend, dir, &closed.claim, stored, entries)?;
             report.left_over.extend(hooks::set_aside(backend, &paths)?);
         }
 
-        let last_segment = files_among(backend, dir, &entries, FileKind::Log)?.pop();
+        let last_segment = files_among(backend, dir, entries, FileKind::Log)?.pop();
         let from_data_dir = |name| -> Result<Option<Offset>> {
             let Some(root) = data_dir else { return Ok(None) };
             Ok(OffsetCheckpoint::new(root.join(name)).read(backend.names())?.remove(partition))
@@ -51,10 +51,10 @@ impl LogState {
             (None, None) => LogState::EMPTY,
             (None, Some((base, _))) => {
                 // A snapshot inside the last segment was written by a close or a recovery, which covered the others.
-                let last_snapshot = files_among(backend, dir, &entries, FileKind::Snapshot)?.pop();
+                let last_snapshot = files_among(backend, dir, entries, FileKind::Snapshot)?.pop();
                 let covered = last_snapshot.filter(|&(offset, _)| offset > base).map(|_| base);
                 let recovery_point = from_data_dir(RECOVERY_POINTS)?.or(covered).unwrap_or(Offset::ZERO);
-                LogState { recovery_point, ..LogState::EMPTY }
+                LogState { recovery_point, indexed_end: recovery_point, ..LogState::EMPTY }
             }
         };
         checkpoint.recovery_point = checkpoint.recovery_point.max(durable_end);

@@ -290,8 +290,11 @@ impl Loading<'_> {
         // replay recovers five.
         let left = recovered.cut.is_some() && later.iter().any(|s| s.base_offset() == recovered.next_offset);
         // An empty snapshot would cost a store's partition a third of its recovery.
-        self.has_no_producers =
-            log.mode.is_only_copy() && later.is_empty() && kept_end.is_none() && writer.producers.is_empty();
+        self.has_no_producers = log.mode.is_only_copy()
+            && !log.recorder.is_standalone()
+            && later.is_empty()
+            && kept_end.is_none()
+            && writer.producers.is_empty();
         let is_kept = recovered.cut.is_none() && self.adopt_snapshot(writer, later.first())?;
         let needs_snapshot = !left && !self.has_no_producers && !is_kept;
         self.lacks_snapshot = needs_snapshot && !log.take_snapshot_if_space(writer, false)?;

@@ -63,6 +63,7 @@ impl Folder<'_> {
             let marked = name.strip_prefix(own_files::DAMAGED_PREFIX).and_then(|base| base.parse().ok());
             self.report.damaged_segments.extend(marked.map(Offset::new));
             self.report.has_needs |= name == own_files::NEEDS;
+            self.report.has_topic_id |= name == PartitionMetadata::FILE_NAME;
             self.report.unsynced_rolls.extend(UnsyncedRoll::parse(name));
 
             match parse_own_name(self.backend, self.dir, &entry)? {
@@ -104,13 +105,12 @@ impl Folder<'_> {
 
     /// Resolves interrupted operations as [`SwapOutcome`] decides. Returns the files that remain.
     pub(crate) fn finish_replacements(&mut self) -> Result<Vec<SegmentFile>> {
-        self.finish_swaps().map(|(files, _)| files)
+        self.finish_swaps(self.backend.names().list(self.dir)?).map(|(files, _)| files)
     }
 
     /// Works like [`finish_replacements`](Self::finish_replacements). Also returns the log start offset if a swap has lowered it.
-    pub(super) fn finish_swaps(&mut self) -> Result<(Vec<SegmentFile>, Option<Offset>)> {
+    pub(super) fn finish_swaps(&mut self, entries: Vec<Entry>) -> Result<(Vec<SegmentFile>, Option<Offset>)> {
         let names = self.backend.names();
-        let entries = names.list(self.dir)?;
         let list = |name: &str| Some((parse_list_name(name)?.1, name.to_owned()));
         let lists: Vec<_> = entries.iter().filter_map(|entry| list(entry.name.to_str()?)).collect();
         let mut files = self.files_among(entries)?;

@@ -73,6 +73,8 @@ pub struct LoadReport {
     pub damaged_segments: BTreeSet<Offset>,
     /// Whether the folder has a `kseg-needs` file.
     pub(crate) has_needs: bool,
+    /// Whether the folder has `partition.metadata`, so that a broker can use it.
+    pub(super) has_topic_id: bool,
     /// The rolls whose segments may not have been synced.
     pub(crate) unsynced_rolls: BTreeSet<UnsyncedRoll>,
     /// The `.cut` files that had room for only the end of an invalid tail.

@@ -3,7 +3,8 @@
 //! # Indexes
 //!
 //! The recovery point and the clean shutdown marker pass a sealed segment only after its indexes and the producer snapshot of its roll are
-//! synced. If its batches are already durable, the roll syncs the indexes before it creates the next segment.
+//! synced. If its batches are already durable, the roll syncs the indexes before it creates the next segment. Without replicas, those of small
+//! segments can [wait](sealed_indexes).
 //!
 //! | Condition | Action |
 //! |---|---|
@@ -38,8 +39,8 @@ use kseg_segment::{FileKind, Segment, Suffix, file_name, parse_file_name};
 use super::{Loading, SegmentFile};
 use crate::embedded::hooks;
 use crate::error::Result;
-use crate::kafka::partition::Writer;
 use crate::kafka::partition::background::Deferred;
+use crate::kafka::partition::{Writer, sealed_indexes};
 
 impl Loading<'_> {
     /// Opens each `.log` file as a segment, and deletes orphaned index files.
@@ -213,6 +214,25 @@ impl Loading<'_> {
             log.scan_producers(&mut writer.producers, segment, base, end, &mut self.doubts)?;
             writer.producers.set_map_end(end.max(writer.producers.map_end()));
             log.take_snapshot_if_space(writer, true)?;
+        }
+        Ok(())
+    }
+
+    /// Rebuilds the indexes that may have been [waiting](sealed_indexes) for their sync, unless recovery has done so.
+    pub(super) fn rebuild_unsynced_indexes(&self) -> Result<()> {
+        let stored = [self.mode.indexed_end, self.checkpoint.map(|state| state.indexed_end)];
+        let Some(from) = stored.into_iter().flatten().min() else { return Ok(()) };
+        if self.clean {
+            return Ok(());
+        }
+
+        let log = self.log;
+        let segments = log.segments();
+        for segment in segments.sealed_between(from, self.unflushed) {
+            if sealed_indexes::may_wait(segment) && !self.lacks_index(segment.base_offset()) {
+                segment.rebuild_indexes().map_err(|error| log.wrap(error))?;
+                segment.release_file();
+            }
         }
         Ok(())
     }

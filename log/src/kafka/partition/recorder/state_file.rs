@@ -3,8 +3,9 @@
 //! | Event | The file is |
 //! |---|---|
 //! | A flush, if the file [is evidence](StateFile::is_evidence) | Overwritten before the flush is acknowledged, and synced within a second |
-//! | An open, a roll or a close | Synced |
+//! | An open or a close | Synced, unless it has the same offsets already |
 //! | A deletion or a truncation | Synced before any segment changes |
+//! | The first roll or swap after an open | Synced without the record of the close, which would make new files look [left over](crate::inspect::read_only::left_over) |
 //!
 //! A durable append therefore takes four calls: the write, the sync, a check of the file's name, and the write of the durable end.
 
@@ -14,7 +15,7 @@ use kseg_format::Offset;
 use kseg_io_backends::Op;
 use kseg_io_backends::internal::SlotFile;
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::files::state::LogState;
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::marks::Marks;
@@ -36,6 +37,10 @@ struct Open {
     stored: LogState,
     /// The offset to which the log is being truncated. The marks are still higher, and a background task may store them.
     ceiling: Option<Offset>,
+    /// The last segment of the close that the durable file may still record.
+    closed_segment: Option<Offset>,
+    /// The value for the next write.
+    no_producers: Option<(Offset, Offset)>,
     /// Set by the first write.
     file: Option<SlotFile>,
     /// Whether a task will sync the file.
@@ -45,36 +50,49 @@ struct Open {
 }
 
 impl Open {
-    fn file(&mut self, log: &Inner) -> Result<&mut SlotFile> {
-        let file = match self.file.take() {
-            Some(file) => file,
-            None => SlotFile::open(log.backend.clone(), log.dir.join(STATE))?.0,
-        };
-        Ok(self.file.insert(file))
+    fn file(&mut self, log: &Inner) -> &mut SlotFile {
+        self.file.get_or_insert_with(|| SlotFile::new(log.backend.clone(), log.dir.join(STATE)))
     }
 
     /// Returns the stored value after `change`, without any offset that a running truncation removes.
     fn changed(&self, change: impl FnOnce(&mut LogState)) -> LogState {
-        let mut next = self.stored;
+        let mut next = LogState { no_producers: self.no_producers, ..self.stored };
         change(&mut next);
 
         if let Some(ceiling) = self.ceiling {
             next.recovery_point = next.recovery_point.min(ceiling);
             next.high_watermark = next.high_watermark.min(ceiling);
+            next.no_producers = up_to(next.no_producers, ceiling);
         }
+        next.indexed_end = next.indexed_end.min(next.recovery_point);
         next
     }
 
     fn store(&mut self, log: &Inner, next: LogState) -> Result<()> {
-        self.file(log)?.store(next.print().as_bytes())?;
+        self.file(log).store(next.print().as_bytes())?;
         self.stored = next;
+        self.closed_segment = next.closed_at.map(|(base, _)| base);
         Ok(())
     }
 }
 
+/// Returns the part of an inclusive range that is not above `end`.
+fn up_to(range: Option<(Offset, Offset)>, end: Offset) -> Option<(Offset, Offset)> {
+    let (first, last) = range?;
+    (first <= end).then_some((first, last.min(end)))
+}
+
 impl StateFile {
     pub(super) fn new(stored: LogState, is_evidence: bool) -> Self {
-        let open = Open { stored, ceiling: None, file: None, is_sync_scheduled: false, log: Weak::new() };
+        let open = Open {
+            stored,
+            ceiling: None,
+            closed_segment: stored.closed_at.map(|(base, _)| base),
+            no_producers: stored.no_producers,
+            file: None,
+            is_sync_scheduled: false,
+            log: Weak::new(),
+        };
         StateFile { is_evidence, open: Mutex::new(open) }
     }
 
@@ -89,10 +107,11 @@ impl StateFile {
         let next = open.changed(|stored| {
             stored.recovery_point = stored.recovery_point.max(end);
             stored.high_watermark = stored.recovery_point;
+            stored.indexed_end = begun.indexed_end;
             stored.closed_at = None;
         });
 
-        let written = open.file(log).and_then(|file| Ok(file.write(next.print().as_bytes())?));
+        let written = open.file(log).write(next.print().as_bytes()).map_err(Error::Io);
         // Even a failed write may have reached the file, so a truncation must lower it.
         open.stored = next;
         let needs_task = !std::mem::replace(&mut open.is_sync_scheduled, true);
@@ -109,17 +128,35 @@ impl StateFile {
         }
     }
 
-    /// Durably withdraws the record of a clean close, if a full disk has kept the open from doing so.
-    ///
-    /// Until then, a new segment or log start would look [left over](crate::inspect::read_only::left_over).
+    /// Durably withdraws the record of a clean close.
     pub(super) fn withdraw_close(&self, log: &Inner) -> Result<()> {
         let mut open = self.open.lock();
-        if open.stored.closed_at.is_none() || log.check_open().is_err() {
+        if open.closed_segment.is_none() || log.check_open().is_err() {
             return Ok(());
         }
 
         let next = open.changed(|stored| stored.closed_at = None);
         open.store(log, next)
+    }
+
+    /// Returns whether the record of a close may still name another last segment than the active one.
+    pub(super) fn has_outdated_close(&self, log: &Inner) -> bool {
+        let closed = self.open.lock().closed_segment;
+        closed.is_some() && closed != log.segments().active().map(|active| active.base_offset())
+    }
+
+    pub(super) fn no_producers(&self) -> Option<(Offset, Offset)> {
+        self.open.lock().no_producers
+    }
+
+    /// Notes for the next write that the log had no producers from `first` to `last`.
+    pub(super) fn note_no_producers(&self, first: Offset, last: Offset) {
+        let mut open = self.open.lock();
+        open.no_producers = Some(match open.no_producers {
+            Some((from, to)) if first <= to && from <= last => (from.min(first), to.max(last)),
+            Some(later) if last < later.0 => later,
+            _ => (first, last),
+        });
     }
 
     /// Syncs and closes the file. Flushes continue meanwhile.
@@ -146,7 +183,7 @@ impl StateFile {
     fn update(&self, log: &Inner, change: impl FnOnce(&mut LogState)) -> Result<()> {
         let mut open = self.open.lock();
         let next = open.changed(change);
-        if open.stored == next { Ok(()) } else { open.store(log, next) }
+        if open.stored == next { Ok(()) } else { open.store(log, LogState { closed_at: None, ..next }) }
     }
 
     /// Stores the current offsets. If this fails, the old state only causes more recovery.
@@ -161,22 +198,43 @@ impl StateFile {
             stored.log_start = stored.log_start.max(marks.log_start);
             stored.recovery_point = marks.durable;
             stored.high_watermark = marks.high_watermark.offset;
+            stored.indexed_end = marks.indexed_end;
             stored.closed_at = None;
             change(stored);
         });
-        let written = open.store(log, next);
+        // Only the record of a close is known to be durable.
+        let is_stored = next == open.stored && next.closed_at.is_some();
+        let written = if is_stored { Ok(()) } else { open.store(log, next) };
         drop(open);
 
         log.tolerate_full_disk(written)
     }
 
-    pub(super) fn opened(&self, log: &Arc<Inner>, complete_from: Option<Offset>) -> Result<()> {
-        // The next write must have these values, also if the disk refuses this one.
+    /// Stores the offsets of a loaded log. One that `may_stay_closed` keeps the record of its close if that has them.
+    pub(super) fn opened(
+        &self,
+        log: &Arc<Inner>,
+        complete_from: Option<Offset>,
+        may_stay_closed: bool,
+    ) -> Result<()> {
         let mut open = self.open.lock();
         open.log = Arc::downgrade(log);
+        open.no_producers = complete_from.and(up_to(open.no_producers, log.log_end()));
+
+        let marks = log.marks();
+        let stored = open.stored;
+        let has_offsets = (stored.log_start, stored.recovery_point) == (marks.log_start, marks.durable);
+        if may_stay_closed
+            && stored.closed_at.is_some()
+            && has_offsets
+            && stored.complete_from == complete_from
+        {
+            return Ok(());
+        }
+
+        // The next write must have this value, also if the disk refuses this one.
         open.stored.complete_from = complete_from;
         drop(open);
-
         self.store_progress(log)
     }
 
@@ -196,14 +254,15 @@ impl StateFile {
 
     /// Works like [`store_log_start`](Self::store_log_start), but empties the file if the disk refuses that.
     pub(super) fn withdraw_deleted(&self, log: &Inner) -> Result<()> {
-        match self.store_log_start(log) {
+        match self.store_log_start(log).and_then(|()| self.withdraw_close(log)) {
             // A copy-on-write disk refuses even the overwrite. The next write restores the file.
             Err(error) if error.is_disk_full() => {
                 let mut open = self.open.lock();
                 open.stored.log_start = log.marks().log_start;
-                let cleared = open.file(log).and_then(|file| Ok(file.clear()?));
+                let cleared = open.file(log).clear().map_err(Error::Io);
                 if cleared.is_ok() {
                     open.stored.closed_at = None;
+                    open.closed_segment = None;
                 }
                 log.tolerate_full_disk(cleared)
             }
@@ -218,9 +277,11 @@ impl StateFile {
     pub(super) fn before_truncation(&self, log: &Inner, end: Offset) -> Result<()> {
         let mut open = self.open.lock();
         open.ceiling = Some(open.ceiling.map_or(end, |earlier| earlier.min(end)));
+        open.no_producers = up_to(open.no_producers, end);
         drop(open);
 
-        self.update(log, |_| ())
+        self.update(log, |_| ())?;
+        self.withdraw_close(log)
     }
 
     pub(super) fn truncated(&self, log: &Inner) -> Result<()> {
@@ -234,6 +295,7 @@ impl StateFile {
             if has_truncated {
                 stored.recovery_point = stored.recovery_point.min(marks.durable);
                 stored.high_watermark = stored.high_watermark.min(marks.high_watermark.offset);
+                stored.indexed_end = stored.indexed_end.min(marks.indexed_end);
                 stored.complete_from = stored.complete_from.min(active);
             }
         })

@@ -48,7 +48,7 @@ impl Case {
                     protect_durable: flag(0),
                     sync_before_roll: flag(1),
                     on_gap,
-                    repairer: None,
+                    ..RecoveryMode::default()
                 },
                 recovery_point: offset(1),
                 is_raised: flag(3),

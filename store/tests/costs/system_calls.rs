@@ -1,0 +1,156 @@
+//! The limits on system calls and syncs in `docs/costs.md`, on real files and with default options.
+//!
+//! Each test runs itself under strace, which counts the calls of all threads. Calls that depend on the allocator or on the order of
+//! threads are left out.
+
+use std::path::Path;
+use std::process::Command;
+
+use kseg_format::Timestamp;
+use kseg_log::{Isolation, Log, NewRecord};
+
+use crate::skip::skip;
+
+/// The variable that has the folder for the work of the traced process.
+const FOLDER: &str = "KSEG_COSTS_TRACED";
+/// The missing files whose names mark the counted part of a trace.
+const START: &str = "/kseg-start-of-count";
+const END: &str = "/kseg-end-of-count";
+const UNCOUNTED: &str = "trace=!%memory,futex,sched_yield";
+const VALUE: [u8; 256] = [7; 256];
+
+/// The calls of one counted part.
+struct Trace(Vec<String>);
+
+impl Trace {
+    fn syncs(&self) -> usize {
+        self.0.iter().filter(|call| call.contains(" fsync(") || call.contains(" fdatasync(")).count()
+    }
+
+    /// Fails unless each of `count` operations takes at most this many syncs and calls on average.
+    #[track_caller]
+    fn assert_within(&self, count: usize, syncs: usize, calls: usize) {
+        let found = format!("{} syncs and {} calls for {count} operations", self.syncs(), self.0.len());
+        println!("{found}");
+        assert!(
+            self.syncs() <= count * syncs && self.0.len() <= count * calls,
+            "{found}:\n{}",
+            self.0.join("\n")
+        );
+    }
+}
+
+fn counted(work: impl FnOnce()) {
+    assert!(!Path::new(START).exists());
+    work();
+    assert!(!Path::new(END).exists());
+}
+
+/// Runs `work` in a new folder and another process. Returns the calls of each part that it has [`counted`].
+///
+/// Returns `None` in that process, and without strace. Call it once in a test.
+fn trace(work: impl FnOnce(&Path)) -> Option<Vec<Trace>> {
+    if let Some(folder) = std::env::var_os(FOLDER) {
+        work(folder.as_ref());
+        return None;
+    }
+
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("trace");
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-y", "-qq", "-e", UNCOUNTED, "-o"]).arg(&file);
+    if let Err(error) = Command::new("strace").args(["-qq", "-e", "trace=none", "true"]).status() {
+        skip("strace", error);
+        return None;
+    }
+
+    strace.arg(std::env::current_exe().unwrap()).args(["--exact", std::thread::current().name().unwrap()]);
+    let output = strace.env(FOLDER, folder.path()).output().unwrap();
+    assert!(output.status.success(), "the test failed under strace: {output:?}");
+
+    let text = std::fs::read_to_string(file).unwrap();
+    let parts = text.split(START).skip(1).map(|part| calls_in(part.split_once(END).unwrap().0));
+    Some(parts.collect())
+}
+
+/// Returns the calls between the partial lines of two marks.
+fn calls_in(part: &str) -> Trace {
+    let mut lines = Vec::from_iter(part.lines().skip(1));
+    lines.pop();
+
+    // A debug build checks each descriptor before it closes it.
+    let is_call = |line: &&str| !line.contains(" resumed>") && !line.contains("F_GETFD");
+    Trace(lines.into_iter().filter(is_call).map(str::to_owned).collect())
+}
+
+/// Returns the shortest of some equal runs. On a busy machine, a timer can expire in the others.
+fn shortest(runs: Vec<Trace>) -> Trace {
+    runs.into_iter().min_by_key(|run| run.0.len()).expect("a run is counted")
+}
+
+fn append_to_log(path: &Path) {
+    let log = Log::open(path).unwrap();
+    log.append_record(None, Some(&VALUE)).unwrap();
+    log.sync().unwrap();
+    log.close().unwrap();
+}
+
+#[test]
+fn a_short_run_of_a_log_takes_two_syncs() {
+    let runs = trace(|folder| {
+        let path = folder.join("events-0");
+        append_to_log(&path);
+        append_to_log(&path);
+        (0..3).for_each(|_| counted(|| append_to_log(&path)));
+    });
+
+    if let Some(runs) = runs {
+        shortest(runs).assert_within(1, 2, 90);
+    }
+}
+
+#[test]
+fn a_log_that_is_only_read_takes_no_sync() {
+    let runs = trace(|folder| {
+        let path = folder.join("events-0");
+        append_to_log(&path);
+        counted(|| {
+            let log = Log::open(&path).unwrap();
+            assert_eq!(log.records(log.log_start_offset(), Isolation::Committed).unwrap().count(), 1);
+            log.close().unwrap();
+        });
+    });
+
+    if let Some(runs) = runs {
+        shortest(runs).assert_within(1, 0, 75);
+    }
+}
+
+#[test]
+fn a_roll_stays_within_its_budget() {
+    const ROLLS: usize = 200;
+    const APPENDS: usize = 4;
+
+    let runs = trace(|folder| {
+        let log = Log::open(folder.join("events-0")).unwrap();
+        let start_ms = log.now_ms();
+        let roll = || {
+            for _ in 0..APPENDS {
+                let timestamp = Timestamp::new(start_ms + log.log_end_offset().get());
+                log.append_all([NewRecord::new(&[7; 16 << 10]).timestamp(timestamp)]).unwrap();
+            }
+            log.roll(None).unwrap();
+        };
+
+        roll();
+        counted(|| {
+            (0..ROLLS).for_each(|_| roll());
+            log.close().unwrap();
+        });
+    });
+    let Some(mut rolls) = runs.map(shortest) else { return };
+
+    // A timer syncs that file once a second. The close and the indexes of the first roll count as two more.
+    rolls.0.retain(|call| !(call.contains("fdatasync(") && call.contains("kseg-state")));
+    rolls.assert_within(ROLLS + 2, 4, 40 + APPENDS);
+}
