@@ -22,9 +22,11 @@
 //!   killed before the sync after a roll.
 //! - `9fff39a`: `generate_defaults.rs`. Logs, directories, a `RollingLog`, a `Journaled` and a store, each closed and killed. One log has
 //!   the gaps of a compaction.
+//! - `dfc6241`: `generate_power_cut.rs`. Two logs and two stores, each closed, killed and after two power losses.
 
 mod defaults;
 mod markers;
+mod power_cut;
 mod replica;
 mod standalone;
 mod store;
