@@ -121,11 +121,6 @@ impl Checkpoints {
         Err(Error::Config { name: "dir", expected, found: dir.display().to_string() })
     }
 
-    /// Unregisters a directory without changing its file.
-    pub(crate) fn forget(&mut self, dir: &Path) {
-        self.dirs.remove(dir);
-    }
-
     /// Returns a partition's entry, or `None` if its directory is unregistered or the file is malformed.
     pub(crate) fn get(&mut self, dir: &Path, partition: &TopicPartition) -> Result<Option<Offset>> {
         let backend = self.backend(dir);

@@ -84,7 +84,6 @@ pub mod internal {
     pub use crate::manager::Host;
     #[cfg(loom)]
     pub use crate::manager::loom_hooks::ModelThreads;
-    pub use crate::offset_map::{MapFull, OffsetMap, SLOT_BYTES};
     pub use crate::space::Space;
 }
 

@@ -296,15 +296,6 @@ impl Manager {
         self.shared.lock().checkpoints.damaged().cloned().collect()
     }
 
-    /// Stops cleaning the logs of a failed data directory. Its checkpoint file is not changed.
-    #[doc(hidden)]
-    pub fn directory_failed(&self, dir: &Path) {
-        let mut shared = self.shared.lock();
-        shared.checkpoints.forget(dir);
-        shared.absent.retain(|(of, _)| of != dir);
-        shared.logs.retain(|_, managed| managed.dir != dir);
-    }
-
     /// Returns the partitions that are skipped because cleaning failed, each with its failure.
     pub fn uncleanable(&self) -> Vec<(TopicPartition, Uncleanable)> {
         let mut marks: Vec<_> =

@@ -18,7 +18,7 @@ use kseg_format::Offset;
 use twox_hash::XxHash3_128;
 
 /// The size of one [`OffsetMap`] entry in bytes.
-pub const SLOT_BYTES: usize = 24;
+pub(crate) const SLOT_BYTES: usize = 24;
 
 /// The upper and lower halves of the hash, and the offset plus 1. The last value is 0 in an empty slot.
 type Slot = [u64; 3];
@@ -40,7 +40,7 @@ const EMPTY: Slot = [0; 3];
 /// assert_eq!((map.len(), map.slots()), (1, 100));
 /// # Ok::<(), kseg_cleaner::internal::MapFull>(())
 /// ```
-pub struct OffsetMap {
+pub(crate) struct OffsetMap {
     /// The currently allocated table.
     slots: Vec<Slot>,
     /// The maximum number of slots.
@@ -65,20 +65,19 @@ const RESERVE_ALL_ABOVE_BYTES: usize = 1 << 20;
 /// The error returned when an [`OffsetMap`] has no free slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the offset map is full: all {slots} slots are in use")]
-#[allow(clippy::exhaustive_structs, reason = "the capacity fully describes the error")]
-pub struct MapFull {
+pub(crate) struct MapFull {
     /// The capacity of the map.
-    pub slots: usize,
+    pub(crate) slots: usize,
 }
 
 impl OffsetMap {
     /// Creates a map that uses at most `budget` bytes. Memory is allocated as the map fills.
-    pub fn new(budget: usize) -> OffsetMap {
+    pub(crate) fn new(budget: usize) -> OffsetMap {
         OffsetMap::with_seed(budget, seed())
     }
 
     /// Creates a map with a fixed hash seed, for reproducible results.
-    pub fn with_seed(budget: usize, seed: u64) -> OffsetMap {
+    pub(crate) fn with_seed(budget: usize, seed: u64) -> OffsetMap {
         OffsetMap::with_hasher(budget, seed, hash_of)
     }
 
@@ -95,18 +94,13 @@ impl OffsetMap {
     }
 
     /// Returns the maximum number of keys.
-    pub fn slots(&self) -> usize {
+    pub(crate) fn slots(&self) -> usize {
         self.slots_max
     }
 
     /// Returns the number of keys in the map.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
-    }
-
-    /// Returns whether the map is empty.
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
     }
 
     /// Returns the fraction of the capacity in use, from 0 to 1.
@@ -114,7 +108,7 @@ impl OffsetMap {
         if self.slots_max == 0 { 0.0 } else { self.len as f64 / self.slots_max as f64 }
     }
 
-    /// Returns the last log offset that the map covers, as most recently set by [`put`](Self::put) or
+    /// Returns the last log offset that the map covers, as most recently set by [`put_hash`](Self::put_hash) or
     /// [`set_latest_offset`](Self::set_latest_offset).
     pub(crate) fn latest_offset(&self) -> Option<Offset> {
         self.latest
@@ -129,19 +123,19 @@ impl OffsetMap {
     ///
     /// # Errors
     /// [`MapFull`] if every slot is in use, even if `key` is already present.
-    #[inline]
-    pub fn put(&mut self, key: &[u8], offset: Offset) -> Result<(), MapFull> {
+    #[cfg(test)]
+    pub(crate) fn put(&mut self, key: &[u8], offset: Offset) -> Result<(), MapFull> {
         self.put_hash(self.hash(key), offset)
     }
 
     /// Returns the offset stored for `key`.
     #[inline]
-    pub fn get(&self, key: &[u8]) -> Option<Offset> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Offset> {
         self.get_hash(self.hash(key))
     }
 
     /// Removes all entries and shrinks the table to its initial size.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         if self.len > 0 {
             self.slots = first_table(self.slots_max);
             self.len = 0;

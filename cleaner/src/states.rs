@@ -52,19 +52,10 @@ impl States {
 
     /// Marks a partition as in progress. Returns `false` if it is not idle.
     pub(crate) fn begin(&mut self, partition: &TopicPartition) -> bool {
-        self.enter(partition, PartitionState::InProgress)
-    }
-
-    /// Pauses an idle partition. Returns `false` if it is not idle.
-    pub(crate) fn pause_free(&mut self, partition: &TopicPartition) -> bool {
-        self.enter(partition, PartitionState::Paused(1))
-    }
-
-    fn enter(&mut self, partition: &TopicPartition, state: PartitionState) -> bool {
         if self.0.contains_key(partition) {
             return false;
         }
-        self.0.insert(partition.clone(), state);
+        self.0.insert(partition.clone(), PartitionState::InProgress);
         true
     }
 
@@ -153,8 +144,7 @@ mod tests {
     #[test]
     fn nested_pauses_are_counted() {
         let mut states = States::default();
-        assert!(states.pause_free(&p()) && !states.pause_free(&p()));
-        assert!(states.pause(&p()));
+        assert!(states.pause(&p()) && states.pause(&p()));
         assert_eq!(states.get(&p()), Some(PartitionState::Paused(2)));
         assert!(!states.begin(&p()));
         states.resume(&p()).unwrap();

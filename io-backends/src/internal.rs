@@ -17,8 +17,8 @@ pub use crate::os::mmap::page_size;
 pub use crate::os::writeback::model::CountedFile;
 pub use crate::slot_file::{SlotFile, Slots};
 pub use crate::sync::{
-    DiskId, JobClass, PerProcess, SerialTimers, Timers, as_background, as_deferred, as_foreground, env,
-    gives_way, set_urgency, urgency,
+    DiskId, JobClass, SerialTimers, Timers, as_background, as_deferred, as_foreground, env, gives_way,
+    set_urgency, urgency,
 };
 pub use crate::wrapper::file::WrappedFile;
 

@@ -45,8 +45,7 @@ impl Gather {
     ///
     /// # Panics
     /// Panics if there are fewer than `count` bytes.
-    #[doc(hidden)]
-    pub fn advance(&mut self, count: u64) {
+    pub(crate) fn advance(&mut self, count: u64) {
         match self {
             Gather::One(part) => part.advance(usize::try_from(count).expect("count is within the buffers")),
             Gather::Many(parts) => {

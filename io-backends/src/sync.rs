@@ -80,7 +80,7 @@ pub use disk::DiskId;
 pub(crate) use env::atomic::{AtomicBool, AtomicU32, AtomicU64};
 pub(crate) use env::sleep;
 pub(crate) use env::{Condvar, Mutex, MutexGuard, RwLock, Thread, current, now, on_threads, park, yield_now};
-pub use fork::PerProcess;
+pub(crate) use fork::PerProcess;
 pub use pool::JobClass;
 pub(crate) use priority::{Priority, priority};
 pub use priority::{as_background, as_deferred, as_foreground, gives_way, set_urgency, urgency};

@@ -14,7 +14,6 @@ pub(crate) mod blocks;
 pub(crate) mod cell;
 pub(crate) mod file;
 pub(crate) mod foreign;
-pub(crate) mod map_region;
 pub(crate) mod rebuild;
 mod validate;
 

@@ -78,7 +78,6 @@ pub use split::Part;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::indexes::foreign::{clear_name, is_foreign_index};
-    pub use crate::indexes::map_region::MapRegion;
     pub use crate::point_read::BatchRead;
     pub use crate::recovery::Checked;
     pub use crate::recovery::persist::{finish_evictions, persist_cached, persist_marked};

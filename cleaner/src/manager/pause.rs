@@ -205,22 +205,6 @@ impl Manager {
         }
     }
 
-    /// Pauses and returns all idle logs that are not compacted, so the caller can apply retention to them.
-    /// The caller must [`resume`](Self::resume) each one afterwards.
-    ///
-    /// Source: Kafka `LogCleanerManager.pauseCleaningForNonCompactedPartitions`.
-    #[doc(hidden)]
-    pub fn pause_for_retention(&self) -> Vec<(TopicPartition, Arc<Log>)> {
-        let mut shared = self.shared.lock();
-        let deleting: Vec<_> = shared
-            .logs
-            .iter()
-            .filter(|(_, managed)| !managed.log.config().cleanup_policy.compact)
-            .map(|(partition, managed)| (partition.clone(), managed.log.clone()))
-            .collect();
-        deleting.into_iter().filter(|(partition, _)| shared.states.pause_free(partition)).collect()
-    }
-
     pub(super) fn log(&self, partition: &TopicPartition) -> Option<Arc<Log>> {
         self.shared.lock().logs.get(partition).map(|managed| managed.log.clone())
     }

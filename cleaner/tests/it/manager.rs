@@ -321,27 +321,8 @@ fn checkpoints_are_lowered_moved_and_removed() {
     pool.manager.resume(&p(1)).unwrap();
     assert_eq!((pool.text("/d0"), pool.text("/d1")), ("0\n1\nt 0 2\n".into(), "0\n1\nt 1 4\n".into()));
     assert_eq!(pool.manager.checkpoint(&p(1)).unwrap(), Some(Offset::new(4)));
-    pool.manager.directory_failed(Path::new("/d1"));
-    assert_eq!(pool.manager.checkpoint(&p(1)).unwrap(), None);
     pool.manager.remove(&p(0)).unwrap();
     assert_eq!(pool.text("/d0"), "0\n0\n");
-}
-
-#[test]
-fn a_failed_directory_keeps_its_checkpoint_file() {
-    let mut pool = Pool::new();
-    for (dir, n) in [("/d0", 0), ("/d1", 1)] {
-        fill(&pool.log(dir, n, &[]), 4);
-    }
-    while pool.cleaned().is_some() {}
-    let before = pool.text("/d0");
-    pool.manager.directory_failed(Path::new("/d0"));
-    assert_eq!(pool.manager.checkpoint(&p(0)).unwrap(), None);
-    assert_eq!(pool.manager.checkpoint(&p(1)).unwrap(), Some(Offset::new(4)));
-    pool.manager.lower_checkpoint(&p(0), Offset::ZERO).unwrap();
-    assert_eq!(pool.cleaned(), None);
-    assert_eq!(pool.text("/d0"), before);
-    assert_eq!(pool.manager.uncleanable(), []);
 }
 
 #[test]
@@ -466,25 +447,6 @@ fn a_checkpoint_does_not_follow_the_log_start_over_unsynced_records() {
     log.increment_log_start_offset(Offset::new(8)).unwrap();
     pool.pass();
     assert_eq!(pool.text("/d0"), "0\n1\nt 0 8\n");
-}
-
-#[test]
-fn a_log_paused_for_retention_is_not_cleaned() {
-    let mut pool = Pool::new();
-    let log = pool.log("/d0", 0, &[("cleanup.policy", "delete")]);
-    fill(&log, 4);
-    assert_eq!(pool.manager.pause_for_retention().len(), 1);
-    assert_eq!(pool.manager.pause_for_retention().len(), 0);
-    let compact =
-        LogConfig::from_pairs([("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.0")]).unwrap();
-    pool.manager.update_config(&p(0), compact).unwrap();
-    assert_eq!(pool.cleaned(), None);
-    assert!(matches!(pool.next(0), Next::Taken(PartitionState::Paused(1))));
-    pool.manager.resume(&p(0)).unwrap();
-    assert_eq!(pool.cleaned(), Some(0));
-    pool.manager.update_config(&p(0), LogConfig::default()).unwrap();
-    assert_eq!(pool.manager.pause_for_retention().len(), 1);
-    assert!(matches!(pool.next(0), Next::NotCompacted));
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub(crate) fn fork_depth() -> u32 {
 ///
 /// Not part of the stable API.
 #[derive(Debug)]
-pub struct PerProcess<T> {
+pub(crate) struct PerProcess<T> {
     create: fn() -> T,
     value: OnceLock<T>,
     child: OnceLock<Box<PerProcess<T>>>,
@@ -34,12 +34,12 @@ pub struct PerProcess<T> {
 
 impl<T> PerProcess<T> {
     /// Creates a value that `create` initializes on first use.
-    pub const fn new(create: fn() -> T) -> Self {
+    pub(crate) const fn new(create: fn() -> T) -> Self {
         PerProcess { create, value: OnceLock::new(), child: OnceLock::new() }
     }
 
     /// Returns the value of the calling process.
-    pub fn get(&self) -> &T {
+    pub(crate) fn get(&self) -> &T {
         let mut own = self;
         for _ in 0..fork_depth() {
             own = own.child.get_or_init(|| Box::new(Self::new(self.create)));

@@ -32,7 +32,7 @@ impl<W: Wrapper> WrappedFile<W> {
     }
 
     /// Works like [`new`](Self::new) with a wrapper that has other users.
-    pub fn sharing(inner: Arc<dyn RawFile>, wrapper: Arc<W>) -> Self {
+    pub(crate) fn sharing(inner: Arc<dyn RawFile>, wrapper: Arc<W>) -> Self {
         WrappedFile { inner, wrapper }
     }
 

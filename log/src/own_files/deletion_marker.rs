@@ -17,7 +17,7 @@ pub fn is_marker(file: &str) -> bool {
 }
 
 /// Returns whether `file` marks a topic of this name, whatever its id.
-pub fn marks(file: &str, topic: &str) -> bool {
+pub(crate) fn marks(file: &str, topic: &str) -> bool {
     is_marker(file) && file.ends_with(&suffix(topic))
 }
 

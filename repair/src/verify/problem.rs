@@ -1,7 +1,5 @@
 //! Stable problem codes.
 
-use kseg_format::DecodeError;
-
 macro_rules! problems {
     ($($variant:ident $code:literal $name:literal $doc:literal,)*) => {
         /// A kind of problem. The meaning of a code never changes.
@@ -79,17 +77,5 @@ impl Problem {
     #[doc(hidden)]
     pub fn is_newer(self) -> bool {
         matches!(self, Problem::Attributes | Problem::NewerFormat)
-    }
-
-    /// Classifies an error in a batch's header or checksum.
-    #[doc(hidden)]
-    pub fn of_batch(error: &DecodeError) -> Problem {
-        match error {
-            DecodeError::Checksum { .. } => Problem::Checksum,
-            DecodeError::UnknownCodec { .. } => Problem::Attributes,
-            DecodeError::Newer(_) => Problem::NewerFormat,
-            _ if error.is_limit() => Problem::Limit,
-            _ => Problem::Framing,
-        }
     }
 }

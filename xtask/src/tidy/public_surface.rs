@@ -21,6 +21,9 @@ const SECOND_PATHS: &[&str] = &[
 /// The maximum number of documented functions in all libraries together.
 const FUNCTIONS_MAX: usize = 1100;
 
+/// The maximum number of hidden functions in all libraries together. Lower it when you remove some.
+const HIDDEN_FUNCTIONS_MAX: usize = 963;
+
 /// The maximum number of documented functions of a type, by crate and type.
 const METHODS_MAX: &[(&str, &str, usize)] = &[("kseg_log", "Log", 60), ("kseg_log", "LogDir", 40)];
 
@@ -87,22 +90,21 @@ fn hidden_exports(surfaces: &[Surface], found: &mut Vec<String>) {
 }
 
 fn function_counts(surfaces: &[Surface], found: &mut Vec<String>) {
-    let documented = || {
-        let all = surfaces.iter().flat_map(|surface| surface.functions.iter().map(move |f| (surface, f)));
-        all.filter(|(_, function)| function.is_documented)
-    };
-    let mut limit = |subject: &str, count: usize, most: usize| {
+    let all = || surfaces.iter().flat_map(|surface| surface.functions.iter().map(move |f| (surface, f)));
+    let documented = || all().filter(|(_, function)| function.is_documented);
+    let mut limit = |subject: &str, kind: &str, count: usize, most: usize| {
         if count > most {
             found.push(format!(
-                "{subject}: {count} documented functions, expected at most {most}; see `cargo xtask api --list`"
+                "{subject}: {count} {kind} functions, expected at most {most}; see `cargo xtask api --list`"
             ));
         }
     };
 
-    limit("all libraries", documented().count(), FUNCTIONS_MAX);
+    limit("all libraries", "documented", documented().count(), FUNCTIONS_MAX);
+    limit("all libraries", "hidden", all().count() - documented().count(), HIDDEN_FUNCTIONS_MAX);
     for &(library, owner, most) in METHODS_MAX {
         let methods = documented().filter(|(of, f)| of.name == library && f.owner.as_deref() == Some(owner));
-        limit(owner, methods.count(), most);
+        limit(owner, "documented", methods.count(), most);
     }
 }
 
@@ -176,6 +178,15 @@ mod tests {
                 let source = format!("pub struct {owner}; impl {owner} {{ {methods} }}");
                 assert_eq!(violations(&source, &[]).len(), expected, "{count} on {owner}");
             }
+        }
+    }
+
+    #[test]
+    fn one_hidden_function_over_the_limit_is_refused() {
+        for (count, expected) in [(HIDDEN_FUNCTIONS_MAX, 0), (HIDDEN_FUNCTIONS_MAX + 1, 1)] {
+            let functions: String = (0..count).map(|n| format!("pub fn f{n}() {{}}")).collect();
+            let source = format!("#[doc(hidden)] pub mod internal {{ {functions} }}");
+            assert_eq!(violations(&source, &[]).len(), expected, "{count}");
         }
     }
 }

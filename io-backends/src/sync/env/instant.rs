@@ -33,11 +33,6 @@ impl Instant {
     pub fn saturating_duration_since(&self, earlier: Instant) -> Duration {
         *self - earlier
     }
-
-    /// Returns the instant `time` later, unless it overflows.
-    pub fn checked_add(&self, time: Duration) -> Option<Instant> {
-        self.0.checked_add(time).map(Instant)
-    }
 }
 
 impl Add<Duration> for Instant {

@@ -58,7 +58,7 @@ impl Thread {
 
 impl<T> JoinHandle<T> {
     /// Returns the thread.
-    pub fn thread(&self) -> &Thread {
+    pub(crate) fn thread(&self) -> &Thread {
         &self.thread
     }
 

@@ -168,7 +168,7 @@ impl Entry {
 pub struct Topics(pub BTreeMap<String, Topic>);
 
 impl Topics {
-    pub fn read(backend: &dyn Backend, dir: &Path, defaults: &LogConfig) -> Result<Topics> {
+    pub(crate) fn read(backend: &dyn Backend, dir: &Path, defaults: &LogConfig) -> Result<Topics> {
         Ok(Self::read_with_log(backend, dir, defaults)?.0)
     }
 

@@ -179,12 +179,12 @@ impl Scanner {
     }
 
     /// Returns the unverified bytes of the current batch.
-    pub fn bytes(&mut self, header: &BatchHeader) -> Result<&[u8], IoError> {
+    pub(crate) fn bytes(&mut self, header: &BatchHeader) -> Result<&[u8], IoError> {
         self.file.bytes(self.position, header.size())
     }
 
     /// Returns up to `len` bytes at any position.
-    pub fn bytes_at(&mut self, position: u64, len: usize) -> Result<&[u8], IoError> {
+    pub(crate) fn bytes_at(&mut self, position: u64, len: usize) -> Result<&[u8], IoError> {
         self.file.bytes(position, len)
     }
 

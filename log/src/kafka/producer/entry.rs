@@ -182,7 +182,7 @@ impl ProducerEntry {
     }
 
     /// Returns the timestamp of the producer's last batch or transaction marker.
-    pub fn last_timestamp(&self) -> Option<Timestamp> {
+    pub(crate) fn last_timestamp(&self) -> Option<Timestamp> {
         Timestamp::from_raw(self.last_timestamp)
     }
 
@@ -192,17 +192,19 @@ impl ProducerEntry {
     }
 
     /// Returns up to five of the producer's most recent batches, oldest first.
-    pub fn batches(&self) -> &[ProducerBatch] {
+    pub(crate) fn batches(&self) -> &[ProducerBatch] {
         self.batches.as_slice()
     }
 
     /// Returns the first sequence number of the oldest tracked batch.
-    pub fn first_sequence(&self) -> Option<Sequence> {
+    #[cfg(test)]
+    pub(crate) fn first_sequence(&self) -> Option<Sequence> {
         self.batches().first().and_then(ProducerBatch::first_sequence)
     }
 
     /// Returns the last sequence number of the newest batch.
-    pub fn last_sequence(&self) -> Option<Sequence> {
+    #[cfg(test)]
+    pub(crate) fn last_sequence(&self) -> Option<Sequence> {
         Sequence::from_raw(self.raw_last_sequence())
     }
 

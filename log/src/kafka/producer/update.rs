@@ -56,7 +56,7 @@ impl EndMarker {
     ///
     /// # Errors
     /// The same as [`EndTransactionMarker::parse`].
-    pub fn of(record: &Record<'_>) -> Result<EndMarker, DecodeError> {
+    pub(crate) fn of(record: &Record<'_>) -> Result<EndMarker, DecodeError> {
         let marker = EndTransactionMarker::parse(record.key(), record.value())?;
         Ok(EndMarker { marker, timestamp: record.timestamp() })
     }
