@@ -524,8 +524,14 @@ impl Inner {
         Ok(Arc::new(segment.map_err(|e| self.wrap(e))?))
     }
 
+    /// Returns whether the log's segments are always [lean](SegmentConfig::is_lean). That includes a store that the tool has opened.
+    pub(crate) fn is_lean(&self) -> bool {
+        let syncs_rolls = self.shared.as_ref().is_some_and(|dir| dir.settings.always_syncs_before_roll);
+        self.mode.is_only_copy() || (syncs_rolls && self.recorder.claim().is_some())
+    }
+
     pub(crate) fn opens_lean_segments(&self) -> bool {
-        self.shared.as_ref().map_or(self.mode.is_only_copy(), |dir| dir.settings.opens_lean_segments())
+        self.is_lean() || self.shared.as_ref().is_some_and(|dir| dir.settings.replays_into_lean_segments())
     }
 
     #[cold]

@@ -4,12 +4,21 @@ use std::sync::Arc;
 
 use kseg_format::{Offset, Timestamp};
 use kseg_io_backends::{Backend, Call, Loss, Metered, PowerLoss};
+use kseg_log::internal::store::open_for_tool;
 use kseg_log::{Error, Isolation, Log, LogDir};
 
 use crate::sample::some;
 use crate::support::*;
 
 const SETTINGS: [(&str, &str); 2] = [("index.interval.bytes", "100"), ("retention.ms", "-1")];
+
+/// The way in which a log is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum By {
+    Itself,
+    Dir,
+    Tool,
+}
 
 /// A log, alone or in a directory.
 struct Opened {
@@ -19,9 +28,9 @@ struct Opened {
 }
 
 impl Opened {
-    fn new(disk: Arc<dyn Backend>, is_in_dir: bool) -> Opened {
+    fn new(disk: Arc<dyn Backend>, by: By) -> Opened {
         let bench = Bench::on(disk, &SETTINGS);
-        if !is_in_dir {
+        if by == By::Itself {
             return Opened {
                 log: Arc::new(Log::open_unreplicated(DIR, bench.options()).unwrap()),
                 dir: None,
@@ -29,7 +38,10 @@ impl Opened {
             };
         }
 
-        let dir = LogDir::open_unreplicated("/data", options(&bench)).unwrap();
+        let dir = match by {
+            By::Tool => open_for_tool("/data".as_ref(), options(&bench)).unwrap(),
+            _ => LogDir::open_unreplicated("/data", options(&bench)).unwrap(),
+        };
         if dir.topics().unwrap().is_empty() {
             dir.create_topic("t", 1, SETTINGS).unwrap();
         }
@@ -37,7 +49,7 @@ impl Opened {
     }
 
     fn alone(disk: &Arc<PowerLoss>) -> Opened {
-        Opened::new(disk.clone(), false)
+        Opened::new(disk.clone(), By::Itself)
     }
 
     /// Appends a record whose timestamp follows from its offset.
@@ -74,9 +86,15 @@ fn after(disk: &PowerLoss, loss: Loss) -> Arc<PowerLoss> {
 
 #[test]
 fn an_open_rebuilds_the_indexes_that_waited_for_their_sync() {
-    for is_in_dir in [false, true] {
+    for (by, next_by) in [
+        (By::Itself, By::Itself),
+        (By::Dir, By::Dir),
+        (By::Dir, By::Tool),
+        (By::Tool, By::Dir),
+        (By::Tool, By::Tool),
+    ] {
         let disk = Arc::new(PowerLoss::new());
-        let first = Opened::new(disk.clone(), is_in_dir);
+        let first = Opened::new(disk.clone(), by);
         first.add_segments(5);
         first.append();
         first.log.sync().unwrap();
@@ -85,11 +103,15 @@ fn an_open_rebuilds_the_indexes_that_waited_for_their_sync() {
 
         for loss in [Loss::Everything, Loss::Bytes].into_iter().chain(some(10, 0..100).map(Loss::Random)) {
             let crashed = after(&disk, loss);
-            let second = Opened::new(crashed.clone(), is_in_dir);
+            let second = Opened::new(crashed.clone(), next_by);
             assert_eq!(second.log.log_end_offset().get(), 16);
             second.close();
 
-            assert_eq!(indexes(after(&crashed, Loss::Everything), 5), expected, "{is_in_dir}, {loss:?}");
+            assert_eq!(
+                indexes(after(&crashed, Loss::Everything), 5),
+                expected,
+                "{by:?}, {next_by:?}, {loss:?}"
+            );
         }
     }
 }
@@ -100,15 +122,17 @@ fn a_close_a_checkpoint_and_the_last_of_many_rolls_sync_the_indexes() {
     let checkpoint: Step = |opened| opened.dir.as_ref().unwrap().checkpoint().unwrap();
     let roll_more: Step = |opened| opened.add_segments(60);
 
-    for (is_in_dir, step) in [
-        (false, Opened::close as Step),
-        (true, Opened::close),
-        (true, checkpoint),
-        (false, roll_more),
-        (true, roll_more),
+    for (by, step) in [
+        (By::Itself, Opened::close as Step),
+        (By::Dir, Opened::close),
+        (By::Tool, Opened::close),
+        (By::Dir, checkpoint),
+        (By::Itself, roll_more),
+        (By::Dir, roll_more),
+        (By::Tool, roll_more),
     ] {
         let disk = Arc::new(PowerLoss::new());
-        let opened = Opened::new(disk.clone(), is_in_dir);
+        let opened = Opened::new(disk.clone(), by);
         opened.add_segments(5);
         step(&opened);
 
@@ -150,7 +174,7 @@ fn a_log_without_producers_has_no_snapshots_and_replays_no_sealed_segment() {
         for _ in 0..2 {
             disk = after(&disk, Loss::Nothing);
             let metered = Arc::new(Metered::new(disk.clone()));
-            let opened = Opened::new(metered.clone(), false);
+            let opened = Opened::new(metered.clone(), By::Itself);
             let reads = metered
                 .tallies()
                 .into_iter()
@@ -206,7 +230,7 @@ fn an_open_and_a_close_without_a_change_write_nothing() {
     first.close();
 
     let metered = Arc::new(Metered::new(disk));
-    Opened::new(metered.clone(), false).close();
+    Opened::new(metered.clone(), By::Itself).close();
 
     let is_change = |call: &Call| {
         [Call::Write, Call::WriteFile, Call::Replace, Call::Flush, Call::SyncDir, Call::SyncFile]

@@ -10,7 +10,8 @@
 //! - A recovery writes no last snapshot without producers, and does not warn about a torn one.
 //! - A nearly full disk skips optional writes: trimmed leader epochs, and the `.cut` file for an accepted loss.
 //! - Retention checks a segment's largest timestamp. A segment in which that finds damage expires with the next one.
-//! - Segments are [lean](kseg_segment::SegmentConfig::is_lean), and the indexes of small ones are synced together.
+//! - Segments are [lean](kseg_segment::SegmentConfig::is_lean), and the indexes of small ones are synced together. The tool, which opens
+//!   every directory as a replica's, also follows this rule in a store.
 //!
 //! Two rules differ, because a standalone log has a state file in place of a manifest and Kafka's checkpoints:
 //!

@@ -7,6 +7,8 @@ use crate::sync::Mutex;
 /// The settings that a data directory applies to all of its logs.
 pub(crate) struct DirSettings {
     pub(crate) mode: Mode,
+    /// Whether [`syncs_before_roll`](Self::syncs_before_roll) holds in every phase.
+    pub(crate) always_syncs_before_roll: bool,
     state: Mutex<State>,
 }
 
@@ -30,7 +32,11 @@ pub(crate) enum Phase {
 impl DirSettings {
     pub(crate) fn new(selected: RecoveryMode) -> Self {
         let state = State { phase: Phase::Locked, selected };
-        DirSettings { mode: selected.role, state: Mutex::new(state) }
+        DirSettings {
+            mode: selected.role,
+            always_syncs_before_roll: selected.sync_before_roll,
+            state: Mutex::new(state),
+        }
     }
 
     pub(crate) fn advance_to(&self, phase: Phase) {
@@ -56,13 +62,11 @@ impl DirSettings {
         self.recovery_mode().sync_before_roll
     }
 
-    /// Returns whether a segment that is opened now is [lean](kseg_segment::SegmentConfig::is_lean).
-    pub(crate) fn opens_lean_segments(&self) -> bool {
-        match self.state.lock().phase {
-            // A journal can have records for more partitions than the process has descriptors.
-            Phase::Replaying { is_broker_dir } => !is_broker_dir,
-            Phase::Locked | Phase::Serving => self.mode.is_only_copy(),
-        }
+    /// Returns whether a replay needs [lean](kseg_segment::SegmentConfig::is_lean) segments.
+    ///
+    /// A journal can have records for more partitions than the process has descriptors.
+    pub(crate) fn replays_into_lean_segments(&self) -> bool {
+        self.state.lock().phase == Phase::Replaying { is_broker_dir: false }
     }
 
     /// Makes all later recoveries fill a gap before journalled records.
@@ -82,11 +86,11 @@ mod tests {
         settings.advance_to(Phase::Replaying { is_broker_dir: false });
         assert!(settings.recovery_mode().protect_durable);
         assert!(settings.syncs_before_roll());
-        assert!(settings.opens_lean_segments());
+        assert!(settings.replays_into_lean_segments());
 
         settings.advance_to(Phase::Serving);
         assert!(!settings.recovery_mode().protect_durable);
         assert!(!settings.syncs_before_roll());
-        assert!(!settings.opens_lean_segments());
+        assert!(!settings.replays_into_lean_segments());
     }
 }

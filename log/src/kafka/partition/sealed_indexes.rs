@@ -39,10 +39,7 @@ impl Inner {
     /// Returns whether a flush leaves the indexes of a sealed `segment` to [`sync_sealed_indexes`](Self::sync_sealed_indexes).
     pub(super) fn lets_indexes_wait(&self, segment: &Segment) -> bool {
         // No open could rebuild a transaction index that has lost its end.
-        self.mode.is_only_copy()
-            && self.recorder.knows_contents()
-            && may_wait(segment)
-            && !segment.may_have_aborted()
+        self.is_lean() && self.recorder.knows_contents() && may_wait(segment) && !segment.may_have_aborted()
     }
 
     fn with_waiting_indexes(&self, from: Offset, end: Offset) -> Vec<Arc<Segment>> {
