@@ -13,7 +13,7 @@ pub mod own_files {
 /// Reading a directory without opening its logs.
 pub mod inspect {
     pub use crate::file_limits::DECOMPRESSED_MAX;
-    pub use crate::files::manifest::{Condition, CopyManifest, check_version};
+    pub use crate::files::manifest::{CopyManifest, check_version};
     pub use crate::files::offloaded::Offloaded;
     pub use crate::inspect::read_only::cache::ReadCache;
     pub use crate::inspect::read_only::event::batch_event;
