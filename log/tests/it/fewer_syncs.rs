@@ -1,5 +1,6 @@
 //! A log without replicas leaves out the syncs and files that its records do not need. Each remaining sync has a test here.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{Offset, Timestamp};
@@ -310,4 +311,77 @@ fn short_runs_leave_at_most_the_last_block_of_an_index_without_a_sync() {
             assert_eq!(found.next().unwrap().unwrap().offset.get(), offset, "run {run}");
         }
     }
+}
+
+/// Writes the files of the log in `from` over those in `to`, and removes none.
+fn copy_over(from: &Bench, to: &Bench) {
+    for entry in from.backend.names().list(DIR.as_ref()).unwrap() {
+        let name = entry.name.to_str().unwrap();
+        to.backend.names().write(&Path::new(DIR).join(name), &contents(from, name), true).unwrap();
+    }
+}
+
+#[test]
+fn a_copy_without_snapshots_does_not_get_the_producers_of_another_history() {
+    let disk = Arc::new(PowerLoss::new());
+    let first = Opened::alone(&disk);
+    first.add_segments(1);
+    (0..2).for_each(|_| first.append());
+    first.close();
+    let backup = Bench::on(after(&disk, Loss::Nothing), &[]);
+
+    // This history has snapshots at the same roll and at the same end.
+    let second = Opened::alone(&disk);
+    second.log.truncate_to(Offset::new(2)).unwrap();
+    Draft::new(1).of(7, 0, 0).lead(&second.log).unwrap();
+    second.log.roll(None).unwrap();
+    (0..2).for_each(|_| second.append());
+    second.close();
+    assert_eq!(snapshots(&second.bench), [3, 5]);
+    copy_over(&backup, &second.bench);
+
+    let restored = Opened::alone(&disk);
+    assert_eq!((snapshots(&restored.bench), producers(&restored.log)), (vec![], vec![]));
+    restored.log.truncate_to(Offset::new(3)).unwrap();
+    Draft::new(1).of(7, 0, 0).lead(&restored.log).unwrap();
+    assert_eq!(restored.log.log_end_offset().get(), 4);
+}
+
+#[test]
+fn a_log_that_is_closed_after_a_roll_has_all_its_files_and_is_read_without_a_sync() {
+    let disk = Arc::new(Metered::new(Arc::new(PowerLoss::new())));
+    let first = Opened::new(disk.clone(), By::Itself);
+    first.add_segments(1);
+    first.close();
+    assert_eq!(["index", "timeindex"].map(|ending| contents(&first.bench, &name(3, ending)).len()), [0, 0]);
+
+    disk.reset();
+    Opened::new(disk.clone(), By::Itself).close();
+    let is_sync = |call| matches!(call, Call::Flush | Call::SyncDir | Call::SyncFile);
+    assert_eq!(disk.tallies().into_keys().find(|(call, _)| is_sync(*call)), None);
+}
+
+#[test]
+fn a_close_without_changes_restores_a_removed_state_file() {
+    let disk = Arc::new(PowerLoss::new());
+    Opened::alone(&disk).close();
+    let second = Opened::alone(&disk);
+
+    remove(&second.bench, "kseg-state");
+    second.close();
+
+    assert!(!contents(&second.bench, "kseg-state").is_empty());
+}
+
+#[test]
+fn a_truncation_does_not_bring_back_the_snapshots() {
+    let opened = Opened::alone(&Arc::new(PowerLoss::new()));
+    opened.add_segments(1);
+    (0..3).for_each(|_| opened.append());
+
+    opened.log.truncate_to(Offset::new(5)).unwrap();
+    opened.add_segments(1);
+    opened.close();
+
+    assert_eq!(snapshots(&opened.bench), [0; 0]);
 }

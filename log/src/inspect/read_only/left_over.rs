@@ -15,6 +15,7 @@
 //! |---|---|
 //! | A segment | Each claimed segment has its size, and this one starts inside one of them or after their end |
 //! | An index or a producer snapshot | Its segment is left over, or its offset is after that end |
+//! | A snapshot with producers | `kseg-state` shows that the log had none at its offset, so the copy had no file to replace it |
 //! | `kseg-log-start`, or a `kseg-state` in a data directory | Its log start is higher than the record's, and neither the first segment nor the leader epochs confirm it |
 //! | The files of an unfinished swap | The segments meet their claim, because a clean close leaves no swap |
 //! | Pending records | A segment is left over too, the log has no topic id, or its directory has the files of another run |
@@ -53,6 +54,7 @@ pub(crate) struct ClosedFolder {
     pub(crate) claim: PartitionClaim,
     /// Whether each sealed segment was found to end where the next one starts.
     pub(crate) is_contiguous: bool,
+    no_producers: Option<(Offset, Offset)>,
 }
 
 impl ClosedFolder {
@@ -74,6 +76,7 @@ impl ClosedFolder {
             return Ok(Some(ClosedFolder {
                 claim: PartitionClaim { offsets, segments: None },
                 is_contiguous: false,
+                no_producers: None,
             }));
         }
 
@@ -96,7 +99,33 @@ impl ClosedFolder {
                 PartitionClaim { offsets, ..all }
             }
         };
-        Ok(Some(ClosedFolder { claim, is_contiguous }))
+        Ok(Some(ClosedFolder { claim, is_contiguous, no_producers: state.no_producers }))
+    }
+
+    /// Removes the `entries` of `folder` that are left over, and returns their paths.
+    pub(crate) fn take_all(
+        &self,
+        backend: &dyn Backend,
+        folder: &Path,
+        state: Option<LogState>,
+        entries: &mut Vec<Entry>,
+    ) -> Result<Vec<PathBuf>> {
+        let mut paths = take_all(backend, folder, &self.claim, state, entries)?;
+        paths.extend(self.take_snapshots(entries).iter().map(|entry| folder.join(&entry.name)));
+        Ok(paths)
+    }
+
+    /// Removes and returns the snapshots that have producers at an offset where the log had none.
+    fn take_snapshots(&self, entries: &mut Vec<Entry>) -> Vec<Entry> {
+        // The snapshot at the first offset can have the producers that have expired there.
+        let is_inside =
+            |offset| self.no_producers.is_some_and(|(first, last)| first < offset && offset <= last);
+        let is_left_over = |entry: &mut Entry| {
+            let has_producers = entry.len > HEADER_LEN as u64 && has_snapshot_len(entry);
+            let is_snapshot = entry.name.as_encoded_bytes().ends_with(b".snapshot");
+            is_snapshot && has_producers && base_of(entry).is_some_and(is_inside)
+        };
+        entries.extract_if(.., is_left_over).collect()
     }
 }
 
@@ -124,8 +153,10 @@ pub fn take_left_over(
         return Ok(entries.extract_if(.., is_left_over).collect());
     }
 
-    let own = own_claim(backend, folder, entries)?;
-    own.map_or(Ok(Vec::new()), |own| take_own_unclaimed(backend, folder, &own, entries))
+    let Some(own) = own_claim(backend, folder, entries)? else { return Ok(Vec::new()) };
+    let mut left_over = take_own_unclaimed(backend, folder, &own.claim, entries)?;
+    left_over.extend(own.take_snapshots(entries));
+    Ok(left_over)
 }
 
 /// Returns the paths of all files in `folder` that are left over. `claim` is the same as for [`take_left_over`].
@@ -143,9 +174,11 @@ pub fn left_over_in(
         _ => own_claim(backend, folder, &entries)?,
     };
 
-    match own.as_ref().or(claim) {
-        Some(claim) => take_all(backend, folder, claim, read_state(backend, folder, &entries)?, &mut entries),
-        None => {
+    let state = |entries: &[Entry]| read_state(backend, folder, entries);
+    match (own, claim) {
+        (Some(own), _) => own.take_all(backend, folder, state(&entries)?, &mut entries),
+        (None, Some(claim)) => take_all(backend, folder, claim, state(&entries)?, &mut entries),
+        (None, None) => {
             let segments = take_left_over(backend, folder, None, &mut entries)?;
             Ok(segments.iter().map(|entry| folder.join(&entry.name)).collect())
         }
@@ -153,7 +186,7 @@ pub fn left_over_in(
 }
 
 /// Removes the `entries` of `folder` for which `claim` does not vouch, and returns their paths. `state` is the folder's own.
-pub(crate) fn take_all(
+fn take_all(
     backend: &dyn Backend,
     folder: &Path,
     claim: &PartitionClaim,
@@ -213,7 +246,7 @@ fn take_own_unclaimed(
     for entry in unclaimed {
         let kind = entry.name.to_str().and_then(parse_padded_name).map(|file| file.kind);
         let is_foreign = match kind {
-            Some(FileKind::Snapshot) => entry.len > 0 && entry.len % ENTRY_LEN as u64 != HEADER_LEN as u64,
+            Some(FileKind::Snapshot) => entry.len > 0 && !has_snapshot_len(&entry),
             Some(kind) => !is_swap(&entry) && is_foreign_index(backend, &folder.join(&entry.name), kind)?,
             None => false,
         };
@@ -315,9 +348,9 @@ fn take_unclaimed(claim: &PartitionClaim, entries: &mut Vec<Entry>) -> Vec<Entry
     entries.extract_if(.., is_unclaimed).collect()
 }
 
-fn own_claim(backend: &dyn Backend, folder: &Path, entries: &[Entry]) -> Result<Option<PartitionClaim>> {
+fn own_claim(backend: &dyn Backend, folder: &Path, entries: &[Entry]) -> Result<Option<ClosedFolder>> {
     let Some(state) = read_state(backend, folder, entries)? else { return Ok(None) };
-    Ok(ClosedFolder::of_log(backend, folder, &state, entries)?.map(|closed| closed.claim))
+    ClosedFolder::of_log(backend, folder, &state, entries)
 }
 
 /// Reads `kseg-state`, if it is among the `entries`. Other checks report a damaged file.
@@ -388,6 +421,10 @@ fn is_intact_until(backend: &dyn Backend, file: &SegmentFile, end: Offset) -> Re
             _ => return Ok(reached == end),
         }
     }
+}
+
+fn has_snapshot_len(entry: &Entry) -> bool {
+    entry.len % ENTRY_LEN as u64 == HEADER_LEN as u64
 }
 
 fn is_swap(entry: &Entry) -> bool {

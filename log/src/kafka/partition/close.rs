@@ -89,6 +89,7 @@ impl Log {
             }
             first = first
                 .and(self.inner.sync_indexes_between(self.inner.marks().indexed_end, Offset::new(i64::MAX)));
+            first = first.and(self.inner.create_active_indexes());
             for segment in segments.as_slice() {
                 let closed = match &mut unsynced {
                     Some(unsynced) => segment.close_unsynced(unsynced),
@@ -153,6 +154,15 @@ impl Drop for Inner {
 }
 
 impl Inner {
+    /// Gives the empty last segment of a standalone log its index files, so that a copy of the log replaces any later ones.
+    fn create_active_indexes(&self) -> Result<()> {
+        let active = self.active()?;
+        if !self.recorder.is_standalone() || active.size() > 0 {
+            return Ok(());
+        }
+        self.tolerate_full_disk(active.open_indexes().map_err(|error| self.wrap(error)))
+    }
+
     /// Makes the records and the active segment durable, unless they are as the last shutdown left them.
     pub(crate) fn flush_for_close(&self) -> Result<()> {
         if self.is_unchanged() { self.check_health() } else { self.flush_to(self.log_end(), true) }

@@ -21,9 +21,9 @@ impl Inner {
         self.dir_changes.fetch_add(1, Ordering::Release);
     }
 
-    /// Notes that the log is as its last clean shutdown left it. An empty active segment may be new.
+    /// Notes that the log is as its last clean shutdown left it. An empty active segment may be new, unless the state file names it.
     pub(super) fn note_intact(&self, has_durable_names: bool) {
-        if self.segments().active().is_some_and(|active| active.size() > 0) {
+        if self.recorder.is_standalone() || self.segments().active().is_some_and(|active| active.size() > 0) {
             // Relaxed: no other thread has the log yet.
             self.intact_end.store(self.log_end().get(), Ordering::Relaxed);
             self.dir_changes_synced.fetch_max(has_durable_names.into(), Ordering::Relaxed);

@@ -346,7 +346,8 @@ impl Log {
         if clean && report.has_no_changes() {
             // Only kseg's own close has synced the folder.
             let was_own_close = inner.recorder.is_standalone()
-                && checkpoint.is_some_and(|stored| stored.complete_from.is_some())
+                && checkpoint
+                    .is_some_and(|stored| stored.complete_from.is_some() && stored.closed_at.is_some())
                 || (mode.role.is_only_copy() && hooks::is_claimed_gapless(&inner));
             if owner == Owner::DataDir || was_own_close {
                 inner.note_intact(was_own_close);

@@ -232,7 +232,7 @@ impl Inner {
     pub(crate) fn take_snapshot(&self, writer: &mut Writer, durable: bool) -> Result<Option<Offset>> {
         let end = writer.producers.map_end();
         if let Some(first) = writer.producers.empty_since()
-            && self.recorder.had_no_producers(first, end)
+            && self.recorder.had_no_producers(self, first, end)
         {
             self.snapshot_syncs.note_written(end, true, self.marks().durable);
             return Ok(None);
@@ -427,6 +427,12 @@ impl Inner {
         replay: Replay,
     ) -> Result<()> {
         let was_empty = writer.producers.is_empty() && writer.producers.unlisted_markers_end().is_none();
+        if let Some(first) = writer.producers.empty_since()
+            && (first..=writer.producers.map_end()).contains(&end)
+        {
+            self.recorder.had_no_producers(self, first, end);
+        }
+
         let mut doubts = ReplayWarnings::default();
         self.reload_producers(writer, log_start..end, false, &mut doubts)?;
 

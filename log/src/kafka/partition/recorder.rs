@@ -155,12 +155,10 @@ impl Recorder {
     }
 
     /// Records that the log had no producers from `first` to `last`. Returns `false` if it needs a snapshot for that.
-    pub(super) fn had_no_producers(&self, first: Offset, last: Offset) -> bool {
-        match &self.state {
-            Some(state) if self.is_standalone => state.note_no_producers(first, last),
-            _ => return false,
-        }
-        true
+    pub(super) fn had_no_producers(&self, log: &Inner, first: Offset, last: Offset) -> bool {
+        let Some(state) = self.state.as_ref().filter(|_| self.is_standalone) else { return false };
+        let kept_from = log.segments().as_slice().first().map_or(Offset::ZERO, |first| first.base_offset());
+        state.note_no_producers(first, last, kept_from)
     }
 
     /// Schedules a write of the state after the flush of a roll, so that recovery can skip the sealed segment.

@@ -154,9 +154,9 @@ impl ProducerState {
         Ok(discarded)
     }
 
-    /// Continues at `offset` as if it had an empty snapshot, unless the state already ends there or later.
+    /// Continues at `offset` as if it had an empty snapshot, unless the state already ends later.
     pub(crate) fn skip_to_empty(&mut self, offset: Offset) {
-        if offset > self.map_end {
+        if offset > self.map_end || (offset == self.map_end && !self.is_empty()) {
             self.forget_all();
             self.map_end = offset;
             self.empty_since = Some(offset);

@@ -13,7 +13,7 @@ use crate::embedded::hooks;
 use crate::error::Result;
 use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::files::state::{LogState, files_among};
-use crate::inspect::read_only::left_over::{self, ClosedFolder};
+use crate::inspect::read_only::left_over::ClosedFolder;
 use crate::own_files::STATE;
 
 impl LogState {
@@ -34,7 +34,7 @@ impl LogState {
         let closed =
             stored.map(|stored| ClosedFolder::of_log(backend, dir, &stored, entries)).transpose()?.flatten();
         if let Some(closed) = &closed {
-            let paths = left_over::take_all(backend, dir, &closed.claim, stored, entries)?;
+            let paths = closed.take_all(backend, dir, stored, entries)?;
             report.left_over.extend(hooks::set_aside(backend, &paths)?);
         }
 

@@ -149,14 +149,17 @@ impl StateFile {
         self.open.lock().no_producers
     }
 
-    /// Notes for the next write that the log had no producers from `first` to `last`.
-    pub(super) fn note_no_producers(&self, first: Offset, last: Offset) {
+    /// Notes for the next write that the log had no producers from `first` to `last`, and returns whether that is possible.
+    ///
+    /// The file has one range, which must cover all omitted snapshots from the offset `kept_from` on.
+    pub(super) fn note_no_producers(&self, first: Offset, last: Offset, kept_from: Offset) -> bool {
         let mut open = self.open.lock();
         open.no_producers = Some(match open.no_producers {
             Some((from, to)) if first <= to && from <= last => (from.min(first), to.max(last)),
-            Some(later) if last < later.0 => later,
+            Some((_, to)) if to > Offset::ZERO && to >= kept_from => return false,
             _ => (first, last),
         });
+        true
     }
 
     /// Syncs and closes the file. Flushes continue meanwhile.
@@ -203,7 +206,8 @@ impl StateFile {
             change(stored);
         });
         // Only the record of a close is known to be durable.
-        let is_stored = next == open.stored && next.closed_at.is_some();
+        let exists = || log.backend.names().stat(&log.dir.join(STATE)).is_ok_and(|stat| stat.is_some());
+        let is_stored = next == open.stored && next.closed_at.is_some() && exists();
         let written = if is_stored { Ok(()) } else { open.store(log, next) };
         drop(open);
 
