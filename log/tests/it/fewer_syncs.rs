@@ -237,10 +237,7 @@ fn an_open_and_a_close_without_a_change_write_nothing() {
         [Call::Write, Call::WriteFile, Call::Replace, Call::Flush, Call::SyncDir, Call::SyncFile]
             .contains(call)
     };
-    assert_eq!(
-        Vec::from_iter(metered.tallies().into_iter().map(|(key, _)| key).filter(|(call, _)| is_change(call))),
-        []
-    );
+    assert_eq!(Vec::from_iter(metered.tallies().into_keys().filter(|(call, _)| is_change(call))), []);
 }
 
 #[test]
@@ -348,7 +345,7 @@ fn a_copy_without_snapshots_does_not_get_the_producers_of_another_history() {
 }
 
 #[test]
-fn a_log_that_is_closed_after_a_roll_has_all_its_files_and_is_read_without_a_sync() {
+fn a_close_after_a_roll_leaves_nothing_to_create_or_sync() {
     let disk = Arc::new(Metered::new(Arc::new(PowerLoss::new())));
     let first = Opened::new(disk.clone(), By::Itself);
     first.add_segments(1);
