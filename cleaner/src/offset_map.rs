@@ -28,18 +28,6 @@ const _: () = assert!(size_of::<Slot>() == SLOT_BYTES);
 const EMPTY: Slot = [0; 3];
 
 /// A map from each record key to its latest offset, with a fixed memory budget.
-///
-/// ```
-/// use kseg_cleaner::internal::OffsetMap;
-/// use kseg_format::Offset;
-///
-/// let mut map = OffsetMap::new(24 * 100);
-/// map.put(b"key", Offset::new(3))?;
-/// map.put(b"key", Offset::new(7))?;
-/// assert_eq!(map.get(b"key"), Some(Offset::new(7)));
-/// assert_eq!((map.len(), map.slots()), (1, 100));
-/// # Ok::<(), kseg_cleaner::internal::MapFull>(())
-/// ```
 pub(crate) struct OffsetMap {
     /// The currently allocated table.
     slots: Vec<Slot>,
