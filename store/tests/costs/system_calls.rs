@@ -17,6 +17,18 @@ const FOLDER: &str = "KSEG_COSTS_TRACED";
 const START: &str = "/kseg-start-of-count";
 const END: &str = "/kseg-end-of-count";
 const UNCOUNTED: &str = "trace=!%memory,futex,sched_yield";
+/// The calls that start and end a thread.
+const THREAD_CALLS: [&str; 9] = [
+    "clone3",
+    "exit",
+    "gettid",
+    "prctl",
+    "rseq",
+    "rt_sigprocmask",
+    "sched_getaffinity",
+    "set_robust_list",
+    "sigaltstack",
+];
 const VALUE: [u8; 256] = [7; 256];
 
 /// The calls of one counted part.
@@ -150,7 +162,11 @@ fn a_roll_stays_within_its_budget() {
     });
     let Some(mut rolls) = runs.map(shortest) else { return };
 
-    // A timer syncs that file once a second. The close and the indexes of the first roll count as two more.
-    rolls.0.retain(|call| !(call.contains("fdatasync(") && call.contains("kseg-state")));
+    // These calls depend on the machine's load: a timer syncs and reopens that file once a second, and idle threads end.
+    let is_of_timer = |call: &str| call.contains("kseg-state>") && !call.contains(" pwrite64(");
+    let is_of_thread = |call: &str| THREAD_CALLS.iter().any(|name| call.contains(&format!(" {name}(")));
+    rolls.0.retain(|call| !is_of_timer(call) && !is_of_thread(call));
+
+    // The close and the indexes of the first roll count as two more.
     rolls.assert_within(ROLLS + 2, 4, 40 + APPENDS);
 }
