@@ -462,7 +462,7 @@ impl LogFile {
             return Ok(());
         }
         let is_unchanged = state.lean && state.role == Role::Unchanged;
-        let changed = state.open.as_ref().filter(|_| !is_unchanged);
+        let changed = if is_unchanged { None } else { state.open.as_ref() };
         let synced = changed.map_or(Ok(0), |open| open.seal().and_then(|_| open.flush()));
         drop(state);
 

@@ -62,7 +62,7 @@ pub(crate) fn attributes(at: &Located<'_>, link: Link) -> io::Result<Attributes>
         allocated: stat.stx_blocks.saturating_mul(512),
         modified: system_time(stat.stx_mtime).ok_or(io::ErrorKind::InvalidData)?,
         changed: (stat.stx_ctime.tv_sec, stat.stx_ctime.tv_nsec),
-        created: system_time(stat.stx_btime).filter(|_| has_birth_time),
+        created: if has_birth_time { system_time(stat.stx_btime) } else { None },
     })
 }
 

@@ -48,7 +48,7 @@ impl Log {
     /// Closes the log. With `unsynced`, the files that only a clean shutdown relies on are added to it instead of synced.
     pub(crate) fn close_with(&self, unsynced: Option<&mut Vec<PathBuf>>) -> Result<()> {
         // A log with a checkpoint file of its own records the clean close itself.
-        let mut unsynced = unsynced.filter(|_| !self.inner.recorder.has_state());
+        let mut unsynced = if self.inner.recorder.has_state() { None } else { unsynced };
 
         let closed = self.inner.locked_with_sealed(|writer, _| {
             if self.inner.abandoned.load(Ordering::Acquire) {

@@ -156,7 +156,11 @@ impl Recorder {
 
     /// Records that the log had no producers from `first` to `last`. Returns `false` if it needs a snapshot for that.
     pub(super) fn had_no_producers(&self, log: &Inner, first: Offset, last: Offset) -> bool {
-        let Some(state) = self.state.as_ref().filter(|_| self.is_standalone) else { return false };
+        let Some(state) = &self.state else { return false };
+        if !self.is_standalone {
+            return false;
+        }
+
         let kept_from = log.segments().as_slice().first().map_or(Offset::ZERO, |first| first.base_offset());
         state.note_no_producers(first, last, kept_from)
     }

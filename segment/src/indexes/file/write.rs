@@ -91,7 +91,10 @@ impl<K: Kind> LazyIndex<K> {
     fn write_first_entry(&self, entry: &[u8]) -> bool {
         let Some(open) = &self.open else { return false };
         let mut state = open.file.lock();
-        let Some(file) = state.kept.get().filter(|_| state.len == 0) else { return false };
+        let Some(file) = state.kept.get() else { return false };
+        if state.len > 0 {
+            return false;
+        }
 
         self.changed.store(true, Ordering::Relaxed);
         state.has_slot = write_at(&*file, 0, entry.to_vec()).is_ok();
