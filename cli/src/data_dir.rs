@@ -1,7 +1,7 @@
 //! Opens a data directory for inspection or for writing.
 //!
-//! Commands that write maintain the offset checkpoint files and the clean shutdown marker. A command that fails to start leaves the
-//! marker unchanged. Outside a broker's directory they also keep a manifest, unless the directory holds a standalone log.
+//! Commands that write maintain the offset checkpoint files and the record of a clean shutdown. A command that fails to start
+//! leaves that record unchanged. Outside a broker's directory they also keep a manifest, unless the directory holds a standalone log.
 //!
 //! A malformed offset checkpoint file is reported and treated as empty. It is saved as `<name>.damaged` before it is rewritten.
 
@@ -84,7 +84,6 @@ impl DataDir {
         let before = list(&*backend, path).unwrap_or_default();
         if access == Access::ReadOnly && !before.is_empty() {
             // This only hides the files. A replay in memory would race with a running writer, so `open_log` checks instead.
-            kseg_journal::remove(&*backend, path)?;
             forget_journal(&backend, path)?;
         }
         let dir = open_for_tool(path, LogDirOptions { sources: sources.clone(), ..options })?;

@@ -6,11 +6,12 @@ use std::path::Path;
 
 use kseg_io_backends::StdBackend;
 use kseg_log::config::ConfigSources;
+use kseg_log::internal::inspect::{DirSnapshot, is_closed_dir};
 use kseg_repair::{Finding, Problem, Report, Severity, Verifier};
 use serde_json::json;
 
 use crate::config::newer_node;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::json::{concat, write_line};
 use crate::node::METADATA_FOLDER;
 use crate::target::{self, Target};
@@ -30,6 +31,7 @@ Examples:
   kseg verify /disk1/kafka /disk2/kafka
   kseg verify --server-properties config/server.properties
   kseg verify data/orders-0 --deep --json
+  kseg verify data --closed          before copying a store's segments to a broker
   kseg repair data/orders-0          prints a plan to fix what verify found";
 
 /// Finds and locates damage in files, partitions or data directories
@@ -41,6 +43,9 @@ pub(crate) struct VerifyArgs {
     /// Also decompress and decode every record
     #[arg(long)]
     deep: bool,
+    /// Also fail unless the data directory was shut down cleanly, and its segments have all records
+    #[arg(long)]
+    closed: bool,
     /// The number of segments to check at a time, at most 32 [default: the number of cores]
     #[arg(long, value_name = "N")]
     threads: Option<NonZeroUsize>,
@@ -73,6 +78,10 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<bool> {
 }
 
 fn verify(args: &VerifyArgs, target: &Target, sources: &ConfigSources) -> Result<Report> {
+    if args.closed {
+        check_closed(target.data_dir())?;
+    }
+
     let (backend, bar) = (StdBackend::new(), ui::progress_bytes("verifying", 0));
     let progress = |done, total| {
         bar.set_length(total);
@@ -93,6 +102,19 @@ fn verify(args: &VerifyArgs, target: &Target, sources: &ConfigSources) -> Result
         Target::Partition(partition) => verifier.partition(&partition.path),
         Target::DataDir { path, .. } => verifier.directory(path),
     }?)
+}
+
+/// Fails if a program that ignores the journal could miss records of `dir`.
+fn check_closed(dir: &Path) -> Result<()> {
+    let backend = StdBackend::new();
+    let snapshot = DirSnapshot::load(&backend, dir)?;
+    let needs_replay = !snapshot.has_spent_journal && kseg_journal::exists(&backend, dir)?;
+    if is_closed_dir(&backend, dir)? && !needs_replay {
+        return Ok(());
+    }
+
+    let cause = "the directory is open or has crashed; let its program open it and close it cleanly";
+    Err(Error::Source(format!("{}: {cause}", ui::path(dir))))
 }
 
 fn json(reports: &[(Target, Report)], total: &Report, targets: &Targets) -> Vec<u8> {

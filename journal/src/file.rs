@@ -35,7 +35,7 @@ pub(crate) fn read_header(file: &dyn RawFile) -> Result<Option<(FileHeader, Opti
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct JournalFile(Arc<dyn RawFile>);
+pub(crate) struct JournalFile(pub(crate) Arc<dyn RawFile>);
 
 impl JournalFile {
     pub(crate) fn create(backend: &dyn Backend, path: &Path) -> Result<JournalFile, IoError> {
@@ -190,6 +190,10 @@ impl JournalFile {
             true => blocks,
             false => aligned_bytes(blocks.len(), |buffer| buffer.copy_from_slice(&blocks)),
         }
+    }
+
+    pub(crate) fn set_len(&self, len: u64) -> Result<(), IoError> {
+        self.0.submit(Op::SetLen { len }).wait().result.map(drop)
     }
 
     pub(crate) fn sync(&self) -> Result<(), IoError> {

@@ -161,6 +161,11 @@ impl FrameHeader {
         }
     }
 
+    /// Returns whether the header has `salt`, except for some damaged bits. That of a stale frame differs in about 32.
+    pub(crate) fn has_about(self, salt: u64) -> bool {
+        (self.salt ^ salt).count_ones() <= 8
+    }
+
     /// Returns whether `frame` is valid. It must have the length that this header gives.
     pub(crate) fn is_valid(self, frame: &[u8]) -> bool {
         self.crc == self.checksum(frame)

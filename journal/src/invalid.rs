@@ -27,8 +27,7 @@ impl InvalidFrame {
         let mut block = [0; BLOCK];
         reader.file.read_at(&mut block, position)?;
         let found = FrameHeader::decode(&block);
-        // The salt of a stale frame differs in about 32 bits.
-        if (found.salt ^ reader.header.salt).count_ones() > 8 {
+        if !found.has_about(reader.header.salt) {
             return Ok(None);
         }
 

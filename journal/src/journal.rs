@@ -6,6 +6,7 @@
 //!
 //! Lock order: `checkpointing`, `state`, a frame's outcome.
 
+pub(crate) mod kept;
 mod retain;
 mod zeros;
 
@@ -93,6 +94,8 @@ struct State {
     /// Whether a commit found both files full. Its caller may have stored a change that the active file would undo.
     overflowed: bool,
     stopped: Option<Error>,
+    /// Whether a write has failed, which may have left a part of a frame.
+    has_failed_write: bool,
     /// The number of frames synced, and the time that those syncs took.
     syncs: (u64, Duration),
     /// The number of times that [`Journal::write_zeros`] has given way to a commit since the active file last grew.
@@ -111,6 +114,8 @@ struct Slot {
     header: FileHeader,
     /// The end of the synced frames.
     end: u64,
+    /// The size of the frames of earlier runs.
+    kept: u64,
     /// The size of the frames that [`Journal::retain`] has written. They do not count towards the size limit.
     retained: u64,
     /// The position of the last synced frame, or 0.
@@ -177,16 +182,21 @@ impl State {
         }
     }
 
+    fn swap_files(&mut self) {
+        mem::swap(&mut self.active, &mut self.other);
+    }
+
     fn seal(&mut self) {
         assert!(!self.writing, "a file is sealed only between frames");
         assert!(!self.other.used, "a file becomes active only after a checkpoint has freed it");
         self.overflowed = false;
         self.previous_end = self.active.end;
-        mem::swap(&mut self.active, &mut self.other);
+        self.swap_files();
     }
 
     /// Converts an I/O error, and stops the journal unless the disk is full.
     fn failed(&mut self, error: IoError) -> Error {
+        self.has_failed_write = true;
         let error = Error::from(error);
         if !matches!(error, Error::Full) {
             self.stopped.get_or_insert_with(|| error.clone());
@@ -231,6 +241,7 @@ impl Journal {
                 header,
                 file,
                 end: START,
+                kept: 0,
                 retained: 0,
                 last_frame: 0,
                 used: false,
@@ -254,7 +265,18 @@ impl Journal {
             });
         })?;
 
-        let [first, second] = paths;
+        Ok(Journal::of_files(backend, dir, [active, other], lock, size_max))
+    }
+
+    /// Creates the state for the files in `dir`, of which the first is active.
+    fn of_files(
+        backend: Arc<dyn Backend>,
+        dir: &Path,
+        [active, other]: [Slot; 2],
+        lock: Box<dyn Held>,
+        size_max: u64,
+    ) -> Journal {
+        let [first, second] = FILE_NAMES.map(|name| dir.join(name));
         let names = [(first, active.file.identity()), (second, other.file.identity())];
         let writes_through = active.file.prefers_write_through();
         let has_zeros_for_syncs = active.file.has_zeros_for_syncs();
@@ -270,10 +292,11 @@ impl Journal {
             sealing: false,
             overflowed: false,
             stopped: None,
+            has_failed_write: false,
             syncs: (0, Duration::ZERO),
             zeros_missed: 0,
         };
-        Ok(Journal {
+        Journal {
             backend,
             names,
             file_size_max: size_max / 2 / START * START,
@@ -282,7 +305,7 @@ impl Journal {
             state: Mutex::new(state),
             changed: Condvar::new(),
             checkpointing: Mutex::new(Some(lock)),
-        })
+        }
     }
 
     /// Makes `entry` durable. Concurrent calls share one write and one sync.
@@ -548,16 +571,28 @@ impl Journal {
         if !state.other.used {
             return Ok(());
         }
+        let len = state.other.len;
+        drop(state);
+
+        sync()?;
+        Ok(self.restart_other(len)?)
+    }
+
+    /// Durably starts a new generation in the file that is not active, whose durable length is at least `len`.
+    fn restart_other(&self, len: u64) -> Result<(), Error> {
+        let state = self.state.lock();
         let file = state.other.file.clone();
         // A file never repeats a generation, even if `retain` frees the newer one first.
         let generation = (state.active.header.generation + 1).max(state.other.header.generation + 2);
-        let extent = Some(Extent { end: START, len: state.other.len });
+        let extent = Some(Extent { end: START, len });
         drop(state);
-        sync()?;
+
         let started = file.start(generation, extent);
+
         let mut state = self.state.lock();
         state.other.header = started.map_err(|error| state.failed(error))?;
         (state.other.end, state.other.used, state.other.extent) = (START, false, extent);
+        state.other.kept = 0;
         state.other.retained = 0;
         state.other.last_frame = 0;
         Ok(())

@@ -45,6 +45,7 @@ pub mod internal {
     pub use crate::claim::CLAIM_NAME;
     pub use crate::file::FILE_NAMES;
     pub use crate::invalid::changed_bit;
+    pub use crate::journal::kept::{Ending, empty_files, ending};
     pub use crate::replay::unsynced_ranges;
 }
 

@@ -47,6 +47,11 @@ impl Mark {
         Mark { header, other, frame: fields.get_u64() }
     }
 
+    /// Returns the header and the last frame of the file `index`. The files are used in turn, so a generation has the parity of its file.
+    pub(crate) fn of_file(self, index: usize) -> (FileHeader, u64) {
+        if self.header.generation % 2 == index as u64 { (self.header, self.frame) } else { (self.other, 0) }
+    }
+
     /// Returns the number of bytes that were committed since `earlier`, or `None` if the journal has changed files.
     #[doc(hidden)]
     pub fn bytes_since(self, earlier: Mark) -> Option<u64> {

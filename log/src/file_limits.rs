@@ -16,8 +16,6 @@ pub const MANIFEST: FileLimit = FileLimit::new(512 << 20, 16);
 pub const SNAPSHOT: FileLimit = FileLimit::new(i32::MAX as u64, 12);
 /// The files that a segment swap replaces.
 pub(crate) const SWAP_LIST: FileLimit = FileLimit::new(16 << 20, 16);
-/// The resume points of format version 3.
-pub(crate) const OLD_RESUME_POINTS: FileLimit = FileLimit::new(128 << 20, 8);
 /// `meta.properties`, a broker's settings or the marker of a clean shutdown.
 pub(crate) const PROPERTIES: FileLimit = FileLimit::new(4 << 20, 48);
 

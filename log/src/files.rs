@@ -2,6 +2,7 @@
 //!
 //! `kafka` and `embedded` write them, and `inspect` reads them without opening a log.
 
+pub(crate) mod checked_line;
 pub(crate) mod chunk;
 #[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod config;

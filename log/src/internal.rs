@@ -41,7 +41,7 @@ pub mod inspect {
     pub use crate::inspect::read_only::scanner::{ScanError, Scanner, Step};
     pub use crate::inspect::read_only::search::LookupStep;
     pub use crate::inspect::read_only::snapshot::{
-        DirSnapshot, DirState, Folder, FolderStamps, FolderState, LOADS, Stamp,
+        DirSnapshot, DirState, Folder, FolderStamps, FolderState, LOADS, Stamp, is_closed_dir,
     };
     pub use crate::inspect::read_only::survey::{SegmentSummary, Survey, index_entries};
     pub use crate::inspect::read_only::tail::{JournalIndex, JournalView};
@@ -74,7 +74,7 @@ pub mod inspect {
 
 /// The formats of small files.
 pub mod files {
-    pub use crate::files::config::saved::SavedConfig;
+    pub use crate::files::config::saved::{STORE_DEFAULTS, SavedConfig};
     pub use crate::files::config::topics_file::{Topics, new_id};
     pub use crate::files::manifest::{
         Change, Condition, Manifest, ManifestWriter, PartitionClaim, SegmentClaim, Stored, TopicClaim,

@@ -39,7 +39,7 @@ own_files! {
     MANIFEST               "kseg-manifest"          Name   DataDir   "The format version, and the data that must exist.",
     OUTDATED_MANIFEST      "kseg-manifest.outdated" Name   DataDir   "A manifest that a full disk could not update.",
     TOPICS                 "kseg-topics.json"       Name   DataDir   "The topics and their settings.",
-    TOPIC_CHANGES          "kseg-topics.changes"    Name   DataDir   "Recent changes of topics, and the manifest's seal.",
+    TOPIC_CHANGES          "kseg-topics.changes"    Name   DataDir   "Recent changes of topics in a directory with many.",
     CONFIG                 "kseg-config.json"       Name   DataDir   "Default settings, and those of single partitions.",
     STORE_ID               "kseg-store-id"          Name   DataDir   "The identity of a store for its backups and archive.",
     FORWARDED              "kseg-forwarded"         Name   DataDir   "The clusters that a store feeds, and what each has.",

@@ -53,8 +53,8 @@ pub mod internal {
     pub use crate::backup::archive::{Attached, Tier};
     pub use crate::backup::{
         CONFIG_FILE, Cut, Directory, Failure, ID_FILE, Listing, OpenStore, SideFiles, Source, Span,
-        TopicEntry, check_no_other_logs, closed_store_files, create_marked, readers_of, topics_file,
-        write_notice, write_side_files,
+        TopicEntry, check_no_other_logs, create_marked, readers_of, registered_topics, write_notice,
+        write_side_files,
     };
     pub use crate::open::import::{Import, RESTORE_STAGING};
     pub use crate::space::remote::{Chunk, Chunks, DELETED_TOPIC_PREFIX, Key, Remote, archive_error};

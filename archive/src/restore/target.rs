@@ -13,6 +13,7 @@ use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::internal::Readers;
 use kseg_io_backends::{Held, IoError, Kind, wait_all};
 use kseg_log::directory::{CLUSTER_METADATA_TOPIC, LoadOptions};
+use kseg_log::internal::files::STORE_DEFAULTS;
 use kseg_log::internal::files::dir_lock::{self, LOCK};
 use kseg_log::internal::inspect::CopyManifest;
 use kseg_log::internal::own_files::UNFINISHED_COPY;
@@ -20,8 +21,8 @@ use kseg_log::internal::store::is_closed_store;
 use kseg_log::{LogDir, LogDirOptions};
 use kseg_repair::Repair;
 use kseg_store::internal::{
-    CONFIG_FILE, ID_FILE, RESTORE_STAGING, TopicEntry, closed_store_files, create_marked, move_entry,
-    positions_file, topics_file, write_notice,
+    CONFIG_FILE, ID_FILE, RESTORE_STAGING, TopicEntry, create_marked, move_entry, positions_file,
+    registered_topics, write_notice,
 };
 use kseg_store::{Backend, Store};
 
@@ -225,13 +226,14 @@ impl Target {
         };
         let mut root_files = vec![
             (LOG_STARTS, checkpoint(|folder| folder.start_to_store())),
-            (HIGH_WATERMARKS, checkpoint(|folder| Some(folder.high_watermark()))),
             (CLEANER_OFFSETS, checkpoint(|folder| folder.compacted())),
             (RESTORED_FILE, serde_json::to_vec(&plan.last_batches).map_err(Error::local)?),
         ];
         root_files.extend(positions_file(&plan.manifest.positions));
         if claims.is_some() {
             root_files.push((RECOVERY_POINTS, checkpoint(|folder| Some(folder.end()))));
+        } else {
+            root_files.push((HIGH_WATERMARKS, checkpoint(|folder| Some(folder.high_watermark()))));
         }
         for (name, contents) in root_files {
             let path = self.dir.join(name);
@@ -264,17 +266,21 @@ impl Target {
         id: Option<&str>,
         claims: Option<CopyManifest>,
     ) -> Result<()> {
-        let topics_file = topics_file(topics);
-
         let mut files = Vec::from_iter(id.map(|id| (ID_FILE, format!("{id}\n").into_bytes())));
-        if let Some(claims) = claims {
-            files.extend(closed_store_files(claims, &topics_file)?);
+        let topics = registered_topics(topics);
+        match claims {
+            Some(claims) => {
+                // The archive may have had the settings.
+                if self.backend.names().stat(&self.dir.join(CONFIG_FILE)).map_err(Error::local)?.is_none() {
+                    files.push((CONFIG_FILE, STORE_DEFAULTS.into()));
+                }
+                files.extend(claims.finish(topics).map_err(Error::local)?);
+            }
+            None => {
+                files.push((LogDir::TOPICS_FILE, topics.to_bytes(&self.dir, None).map_err(Error::local)?))
+            }
         }
-        if self.backend.names().stat(&self.dir.join(CONFIG_FILE)).map_err(Error::local)?.is_some() {
-            // The archive had the settings.
-            files.retain(|(name, _)| *name != CONFIG_FILE);
-        }
-        files.push((LogDir::TOPICS_FILE, topics_file));
+
         for (name, contents) in files {
             self.write(name, &contents)?;
         }
@@ -293,7 +299,8 @@ impl Target {
     fn finish_broker(&mut self, topics: &Topics, identity: Option<Vec<u8>>) -> Result<()> {
         identity.map_or(Ok(()), |identity| self.write(MetaProperties::FILE_NAME, &identity))?;
         if topics.values().any(|topic| topic.registered) {
-            self.write(LogDir::TOPICS_FILE, &topics_file(topics))?;
+            let file = registered_topics(topics).to_bytes(&self.dir, None).map_err(Error::local)?;
+            self.write(LogDir::TOPICS_FILE, &file)?;
         } else {
             let names = self.backend.names();
             names

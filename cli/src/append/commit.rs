@@ -49,7 +49,11 @@ impl<'a> Commits<'a> {
         self.sync_batch()?;
         if self.checkpointed.elapsed() >= CHECKPOINT_INTERVAL && self.commit() {
             match self.data {
-                Some(data) => data.dir.checkpoint()?,
+                Some(data) => {
+                    // A store has no checkpoint of high watermarks. Its durable records are committed.
+                    self.log.flush(false)?;
+                    data.dir.checkpoint()?;
+                }
                 None => self.log.sync()?,
             }
             self.checkpointed = Instant::now();

@@ -1,9 +1,8 @@
 //! Finds what prevents or delays the start of a broker, apart from damaged files.
 
-use kseg_format::metadata_files::CleanShutdown;
 use kseg_io_backends::StdBackend;
 use kseg_log::directory::{REMOTE_LOG_INDEX_CACHE, parse_dir_name};
-use kseg_log::internal::inspect::has_own_checkpoint;
+use kseg_log::internal::inspect::{has_own_checkpoint, is_closed_dir};
 
 use super::report::{Kind, Report, Severity, quote};
 use super::survey::{Folder, Survey, size_of, subfolders};
@@ -40,7 +39,7 @@ pub(super) fn blockers(survey: &Survey<'_>, report: &mut Report) {
 }
 
 pub(super) fn recovery(survey: &Survey<'_>, report: &mut Report) {
-    if survey.process.is_some() || survey.dir.join(CleanShutdown::FILE_NAME).exists() {
+    if survey.process.is_some() || is_closed_dir(&StdBackend::new(), &survey.dir).unwrap_or(false) {
         return;
     }
     let (mut segments, mut bytes, mut unlisted) = (0, 0_u64, 0);

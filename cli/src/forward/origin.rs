@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use kseg_archive::{Archive, ArchivedTopic, Contents};
 use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
-use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
+use kseg_format::metadata_files::MetaProperties;
 use kseg_format::{TopicPartition, Uuid};
 use kseg_forward::internal::{Feed, Positions, Source, Topic};
 use kseg_io_backends::{Backend, StdBackend};
@@ -17,7 +17,7 @@ use kseg_log::LogConfig;
 use kseg_log::config::{ConfigOrigin, ConfigResolver, ConfigSources};
 use kseg_log::internal::cluster::NodeAssignment;
 use kseg_log::internal::files::OffsetCheckpoint;
-use kseg_log::internal::inspect::DirSnapshot;
+use kseg_log::internal::inspect::{DirSnapshot, is_closed_dir};
 use kseg_store::internal::{Cut, Directory, POSITIONS_TOPIC, Source as _};
 use kseg_store::{ReadOnlyStore, Store, TopicConfig};
 
@@ -182,7 +182,7 @@ impl Source for Local {
                 TopicConfig::MAX_PARTITIONS
             ));
         }
-        let is_clean = fs::exists(self.path.join(CleanShutdown::FILE_NAME)).unwrap_or(false);
+        let is_clean = is_closed_dir(self.directory.backend(), &self.path).unwrap_or(false);
         let (needs_sync, id) =
             (!self.is_broker && (self.follow || !is_clean), Some(entry.id).filter(|&id| id != Uuid::ZERO));
         let mut checkpoint = OffsetCheckpoint::new(self.path.join(HIGH_WATERMARKS));

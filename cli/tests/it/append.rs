@@ -4,21 +4,30 @@ use std::io::Write as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use kseg_format::Offset;
+use kseg_io_backends::StdBackend;
+use kseg_log::internal::inspect::DirSnapshot;
 use kseg_log::runtime::{Clock, SystemClock};
+use kseg_log::{LogDir, LogDirOptions, TopicPartition};
 
 use crate::fixture::{Fixture, assert_has};
 use crate::run::{good, kseg_in, writing};
 use crate::sample::some;
 
-const HIGH_WATERMARKS: &str = "d/replication-offset-checkpoint";
+/// Returns the high watermark that a replica finds in a copy of the directory.
+fn high_watermark(f: &Fixture) -> i64 {
+    crate::node::shell(f, "rm -rf copy; cp -a d copy");
+    let dir = LogDir::open_replica(f.path("copy"), LogDirOptions::default()).expect("a directory");
+    dir.get(&TopicPartition::new("t", 0)).expect("a log").expect("a folder").high_watermark().get()
+}
 
 #[test]
 fn records_are_committed_in_a_standalone_directory() {
     let f = Fixture::new();
     f.run("append d/t-0", "a\nb\n", 0);
-    assert_eq!(f.read(HIGH_WATERMARKS), "0\n1\nt 0 2\n");
+    assert_eq!(high_watermark(&f), 2);
     f.run("append d/t-0 --format key-value", "k\tv\nno tab\n", 1);
-    assert_eq!(f.read(HIGH_WATERMARKS), "0\n1\nt 0 3\n");
+    assert_eq!(high_watermark(&f), 3);
 }
 
 #[test]
@@ -27,13 +36,18 @@ fn records_are_committed_while_the_input_stays_open() {
     f.run("append d/t-0", "a\n", 0);
     let (mut child, mut stdin) = writing(&f.path(""), &["append", "d/t-0"]);
     stdin.write_all(b"b\n").expect("write");
-    let (committed, timeout) = ("0\n1\nt 0 2\n", Instant::now() + Duration::from_secs(120));
-    while f.read(HIGH_WATERMARKS) != committed && Instant::now() < timeout {
+    let timeout = Instant::now() + Duration::from_secs(120);
+    let claimed = || {
+        DirSnapshot::read(&StdBackend::new(), &f.path("d"))
+            .expect("a manifest")
+            .durable_end(&TopicPartition::new("t", 0))
+    };
+    while claimed() != Some(Offset::new(2)) && Instant::now() < timeout {
         std::thread::sleep(Duration::from_millis(50));
     }
     child.kill().expect("kill");
     child.wait().expect("wait");
-    assert_eq!(f.read(HIGH_WATERMARKS), committed);
+    assert_eq!(high_watermark(&f), 2);
 }
 
 #[test]

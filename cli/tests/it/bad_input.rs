@@ -328,7 +328,7 @@ fn a_file_size_limit_error_names_the_file() {
         stderr.contains("t-0/00000000000000000000.log at ") && stderr.contains("File too large"),
         "{stderr}"
     );
-    assert!(dir.path().join(".kafka_cleanshutdown").exists(), "clean shutdown");
+    assert!(crate::run::is_closed(dir.path()), "clean shutdown");
     assert_appended_is_readable(dir.path(), &stderr, &lines);
 }
 

@@ -41,7 +41,8 @@ fn topic(policy: &str, keys: usize) -> Fixture {
 fn corrupt_first_batch(f: &Fixture) {
     let file = fs::File::options().write(true).open(f.path("d/t-0/00000000000000000000.log"));
     file.expect("open").write_all_at(b"X", 80).expect("write");
-    f.remove("d/.kafka_cleanshutdown");
+    f.remove_manifest();
+    crate::run::forget_close(&f.path("d"));
     f.write("d/recovery-point-offset-checkpoint", "0\n1\nt 0 0\n");
 }
 
@@ -140,6 +141,7 @@ fn renamed_and_removed_folders_are_reported() {
 fn clean_commits_only_the_logs_that_it_compacts() {
     let f = topic("compact", 1);
     f.fill("u-0", 1);
+    f.remove_manifest();
     f.write("d/replication-offset-checkpoint", "0\n3\nt 0 0\nt 1 30\nu 0 10\n");
     assert_eq!(f.ok("clean run d --write").err, "kseg: d/t-0: raised the high watermark from 0 to 30\n");
     assert_eq!(f.read("d/replication-offset-checkpoint"), "0\n3\nt 0 30\nt 1 30\nu 0 10\n");

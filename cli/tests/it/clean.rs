@@ -152,7 +152,7 @@ fn status_and_plan_change_nothing() {
     let torn = bytes[..70].to_vec();
     bytes.extend(torn);
     std::fs::write(&log, bytes).expect("a torn batch");
-    std::fs::remove_file(at.join("data/.kafka_cleanshutdown")).expect("a marker");
+    crate::run::forget_close(&at.join("data"));
     inspect();
     let backend = kseg_io_backends::open("std").expect("std backend");
     let dir = LogDir::open_replica(at.join("data"), LogDirOptions::new(backend)).expect("a directory");
@@ -201,6 +201,7 @@ fn status_reports_unknown_configuration() {
     let folder = folder();
     let at = folder.path();
     good(at, &["append", "data/t-0", "--format", "key-value", "--quiet"], b"key\tone\n");
+    crate::run::remove_manifest(&at.join("data"));
     std::fs::write(at.join("data/meta.properties"), "version=0\nbroker.id=1\n").expect("a file");
     let inspect = |args: &[&str]| {
         let output = kseg_in(at, args, b"");
@@ -286,7 +287,7 @@ fn segments_can_outnumber_the_descriptors() {
             limited(at, "-n 48", how);
         }
         limited(at, "-n 48", &["clean", "run", "data", "--write", "--verify-keys"]);
-        assert!(at.join("data/.kafka_cleanshutdown").exists(), "clean shutdown marker");
+        assert!(crate::run::is_closed(&at.join("data")));
         // Two compacted records, plus the active segment.
         assert!(text(good(at, &["cat", "data/t-0"], b"")).lines().count() <= 6);
     }
@@ -318,14 +319,16 @@ fn inspection_does_not_load_preallocated_indexes() {
             file.set_len(size).expect("its full size");
         }
     }
-    for _ in ["after a clean shutdown", "after a crash"] {
+    for has_crashed in [false, true] {
+        if has_crashed {
+            crate::run::forget_close(&at.join("data"));
+        }
         for how in
             some(1, [&["clean", "status", "data"][..], &["clean", "plan", "data", "--map-bytes", "100000"]])
         {
             let printed = limited(at, "-v 400000", how);
             assert_eq!(printed.matches("active segment").count(), 60, "{printed}");
         }
-        let _gone = std::fs::remove_file(at.join("data/.kafka_cleanshutdown"));
     }
 }
 
@@ -452,7 +455,7 @@ fn a_signal_stops_a_run_with_a_clean_shutdown() {
     let names = std::fs::read_dir(at.join("data/t-0")).expect("a partition");
     let left: Vec<_> = names.map(|entry| entry.expect("an entry").file_name()).collect();
     assert!(left.iter().all(|name| !name.to_string_lossy().contains(".cleaned")), "{left:?}");
-    assert!(at.join("data/.kafka_cleanshutdown").exists(), "clean shutdown marker");
+    assert!(crate::run::is_closed(&at.join("data")));
     // The log is unchanged, or compacted if the round finished before the signal arrived.
     let left = text(good(at, &["cat", "data/t-0"], b"")).lines().count();
     assert!([20_000, 10].contains(&left), "{left}");

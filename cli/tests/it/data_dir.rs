@@ -8,8 +8,6 @@ use kseg_log::{LogDir, LogDirOptions};
 use crate::run::{Unprivileged, all, bad, folder, good, kseg_in, segments};
 use crate::sample::some;
 
-const MARKER: &str = "data/.kafka_cleanshutdown";
-
 fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("text")
 }
@@ -123,10 +121,10 @@ fn read_only_commands_change_nothing() {
     };
     inspect();
     // After a crash.
-    let marker = read(at.join(MARKER));
-    fs::remove_file(at.join(MARKER)).expect("a marker");
+    let manifest = fs::read(at.join("data/kseg-manifest")).expect("a manifest");
+    crate::run::forget_close(&at.join("data"));
     inspect();
-    fs::write(at.join(MARKER), marker).expect("a marker");
+    fs::write(at.join("data/kseg-manifest"), manifest).expect("a manifest");
     // While the directory is locked.
     let backend = kseg_io_backends::open("std").expect("std backend");
     let held = LogDir::open_replica(at.join("data"), LogDirOptions::new(backend)).expect("a directory");
@@ -227,11 +225,11 @@ fn a_damaged_log_does_not_affect_the_others() {
         let output = user.run(&["append", "data/c-0"]);
         assert_eq!(output.status.code(), Some(1), "{why}");
         assert!(text(&output.stderr).contains(word), "{why}: {}", text(&output.stderr));
-        assert!(at.join(MARKER).exists(), "{why}: after a failed append");
+        assert!(crate::run::is_closed(&at.join("data")), "{why}: after a failed append");
         let output = user.run(&["clean", "run", "data", "--write"]);
         assert_eq!(output.status.code(), Some(1), "{why}");
         assert!(text(&output.stderr).contains(word), "{why}: {}", text(&output.stderr));
-        assert!(at.join(MARKER).exists(), "{why}: after a partly failed run");
+        assert!(crate::run::is_closed(&at.join("data")), "{why}: after a partly failed run");
     };
     fs::write(&metadata, "version: 0\ntopic_id: x\n").expect("damage");
     check("a damaged id", "partition.metadata, line 2: expected topic_id: <22 characters, not zero>");
@@ -254,20 +252,20 @@ fn a_damaged_log_does_not_affect_the_others() {
     assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert!(shown.contains("cleaned log b-0"), "{shown}");
     assert_eq!(read(at.join("data/cleaner-offset-checkpoint")), "0\n3\na 0 35\nb 0 35\nc 0 20\n");
-    assert!(at.join(MARKER).exists());
+    assert!(crate::run::is_closed(&at.join("data")));
 }
 
 /// A failed command must not write a clean shutdown marker in an unclean directory.
 #[test]
-fn a_failed_command_writes_no_clean_shutdown_marker() {
+fn a_failed_command_records_no_clean_shutdown() {
     let dir = folder();
     let at = dir.path();
     data(at);
-    fs::remove_file(at.join(MARKER)).expect("a marker");
+    crate::run::forget_close(&at.join("data"));
     fs::write(at.join("data/c-0/leader-epoch-checkpoint"), "nonsense\n").expect("damage");
     bad(at, &["append", "data/c-0"], 1);
     bad(at, &["clean", "run", "data", "--write"], 1);
-    assert!(!at.join(MARKER).exists());
+    assert!(!crate::run::is_closed(&at.join("data")));
 }
 
 /// A recreated partition ignores the checkpoint entries of a manually removed one.

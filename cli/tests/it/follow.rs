@@ -236,7 +236,7 @@ fn stop_a_writer(signals: &[Signal]) -> i32 {
     let status = writer.wait().expect("writer ends");
     assert!(messages.contains("offsets 0..2"), "{messages}");
     assert_eq!(good(dir.path(), &["cat", "t-0"], b""), LINES);
-    assert!(dir.path().join(".kafka_cleanshutdown").exists());
+    assert!(crate::run::is_closed(dir.path()));
     drop(stdin);
     status.code().expect("an exit code")
 }

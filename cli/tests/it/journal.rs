@@ -101,7 +101,7 @@ fn cut_files(dir: &Path) -> Vec<String> {
 fn assert_repaired(f: &Fixture, first: impl Iterator<Item = u32>) {
     assert_eq!(f.ok("cat d/t-0").out, first.map(|n| format!("v{n:02}\n")).collect::<String>());
     assert_eq!(f.count("t-1"), 15);
-    assert!(!f.path(JOURNAL).exists() && !f.path(PENDING).exists());
+    assert!(fs::read(f.path(JOURNAL)).unwrap_or_default().len() <= 4096 && !f.path(PENDING).exists());
     assert_has(&f.ok("repair d").out, "Nothing to repair");
     Store::open(f.path("d")).unwrap().close().unwrap();
 }
@@ -362,4 +362,23 @@ fn repair_keeps_the_readable_part_of_a_pending_file() {
     assert_has(&f.ok("repair d --write").out, "the file is damaged at position");
     assert!(cut_files(&f.path("d")).contains(&"kseg-journal-pending.cut".into()));
     assert_repaired(&f, 0..15);
+}
+
+#[test]
+fn verify_can_require_a_clean_shutdown() {
+    let f = Fixture::new();
+    let store = Store::open(f.path("live")).unwrap();
+    store.topic("t").unwrap();
+    store.close().unwrap();
+    f.ok("verify live --closed");
+
+    let store = Store::open(f.path("live")).unwrap();
+    assert_has(&f.run("verify live/t-0 --closed", "", 1).err, "live: the directory is open or has crashed");
+
+    store.topic("t").unwrap().append(kseg_store::Record::new("value")).unwrap().wait().unwrap();
+    assert!(Command::new("cp").args(["-a", "live", "d"]).current_dir(f.path("")).status().unwrap().success());
+    assert_has(&f.run("verify d --closed", "", 1).err, "d: the directory is open or has crashed");
+
+    store.close().unwrap();
+    f.ok("verify live --closed");
 }

@@ -75,7 +75,7 @@ fn filled(owner: Owner) -> Fixture {
     fixture.fill("t-0", 3);
     fixture.run("append d/other-0 -q", "value\n", 0);
     if owner == Owner::KilledBroker {
-        fixture.remove("d/.kafka_cleanshutdown");
+        crate::run::forget_close(&fixture.path("d"));
     }
     fixture
 }
@@ -171,7 +171,7 @@ fn only_a_repair_cuts_durable_records_at_damage() {
     for owner in [Owner::Tool, Owner::Broker] {
         let fixture = filled(owner);
         fixture.run("append d/t-0 -q --timestamps field", "1600000000030\tlast\n", 0);
-        fixture.remove("d/.kafka_cleanshutdown");
+        crate::run::forget_close(&fixture.path("d"));
 
         let active = fixture.path("d/t-0/00000000000000000020.log");
         let mut bytes = fs::read(&active).unwrap();

@@ -39,6 +39,7 @@ mod run;
 mod sample;
 mod scratch;
 mod several_dirs;
+mod shutdown;
 mod skip;
 mod startup;
 mod storage;

@@ -197,7 +197,7 @@ fn newer_batches_are_neither_repaired_nor_compacted_nor_truncated() {
         assert_eq!(f.ok("cat d/t-0 --offset 20").out.lines().count(), 10);
         assert_has(&f.run("clean run d t-0 --write --set cleanup.policy=compact", "", 1).err, &message);
 
-        shell(&f, "rm -f d/.kafka_cleanshutdown d/recovery-point-offset-checkpoint");
+        crate::run::forget_syncs(&f.path("d"));
         let error = open_error(&f, "d", "t", 0);
         assert_eq!(error.map(|error| error.contains(&message)), unknown.contains("magic").then_some(true));
 

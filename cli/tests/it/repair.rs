@@ -115,7 +115,7 @@ fn a_clean_shutdown_gives_the_exact_loss() {
         fixture.run("append d/t-0 -q", &"x\n".repeat(30), 0);
         fixture.remove("d/t-0/00000000000000000000.log");
         if !clean {
-            fixture.remove("d/.kafka_cleanshutdown");
+            crate::run::forget_close(&fixture.path("d"));
         }
         let out = fixture.ok("repair d --write").out;
         assert_has(&out, loss);

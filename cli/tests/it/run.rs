@@ -9,7 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};
 use std::thread;
 
+use kseg_io_backends::StdBackend;
+
 use crate::scratch::scratch;
+use crate::shutdown;
 
 /// Returns a command for the built program.
 pub(crate) fn command() -> Command {
@@ -175,10 +178,17 @@ pub(crate) fn segments(dir: &Path) -> Vec<std::path::PathBuf> {
 
 /// Removes the manifest that the tool has kept in the data directory `dir`, so that only Kafka's files describe it.
 pub(crate) fn remove_manifest(dir: &Path) {
-    let marker = dir.join(".kafka_cleanshutdown");
-    if fs::remove_file(dir.join("kseg-manifest")).is_ok() && marker.exists() {
-        fs::write(marker, r#"{"version":0,"brokerEpoch":-1}"#).expect("write the marker");
-    }
+    shutdown::remove_manifest(&StdBackend::new(), dir);
+}
+
+/// Removes the record of the clean shutdown of `dir`.
+#[track_caller]
+pub(crate) fn forget_close(dir: &Path) {
+    shutdown::forget_close(&StdBackend::new(), dir);
+}
+
+pub(crate) fn is_closed(dir: &Path) -> bool {
+    shutdown::is_closed(&StdBackend::new(), dir)
 }
 
 /// Works like [`remove_manifest`], and leaves no evidence that any record was synced.

@@ -204,6 +204,7 @@ fn node_with(level: u16, records: &[String]) -> Fixture {
     f.run("append m/x-0 --format json", &lines, 0);
     f.run("append d/t-0", "a\nb\n", 0);
     f.run("append d/t-1", "a\nb\n", 0);
+    f.remove_manifest();
     shell(&f, "mv m/x-0 d/__cluster_metadata-0; rm -f d/kseg-* d/*/kseg-*");
     for partition in ["t-0", "t-1"] {
         f.write(&format!("d/{partition}/partition.metadata"), "version: 0\ntopic_id: EREREREREREREREREREREQ");

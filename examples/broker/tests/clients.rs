@@ -162,7 +162,7 @@ fn a_signal_causes_a_clean_shutdown() {
 
     Command::new("sh").args(["-c", &format!("kill {}", broker.process.id())]).status().unwrap();
     assert!(broker.process.wait().unwrap().success());
-    assert!(broker.dir.path().join(".kafka_cleanshutdown").exists());
+    assert!(kseg_log::LogDir::open(broker.dir.path()).unwrap().was_clean());
 }
 
 #[test]

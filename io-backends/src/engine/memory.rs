@@ -36,6 +36,14 @@ pub struct MemoryBackend {
 }
 
 impl MemoryBackend {
+    /// Gives an existing `path` the times that it has in `other`, if it exists there.
+    #[cfg_attr(not(feature = "testing"), allow(dead_code, reason = "only the simulated disk calls it"))]
+    pub(crate) fn copy_times(&self, other: &MemoryBackend, path: &Path) {
+        if let Ok(Some(stat)) = other.names().stat(path) {
+            self.tree.copy_times(path, stat);
+        }
+    }
+
     /// Creates an empty file system. Modification times come from the system clock, or from a counter under
     /// loom.
     pub fn new() -> Self {

@@ -347,9 +347,9 @@ impl PowerLoss {
             ..self.shape
         });
         let state = self.state.lock();
-        let mut dirs = Vec::new();
+        let mut paths = Vec::new();
         for (path, node) in state.disk.after(loss, scrambled) {
-            dirs.extend(node.is_none().then(|| path.clone()));
+            paths.push(path.clone());
             let made = match node {
                 None => found.inner.names().create_dir_all(&path),
                 Some(contents) => found.inner.names().write(&path, &contents, true).and_then(|()| {
@@ -364,10 +364,9 @@ impl PowerLoss {
             }
         }
 
-        // A file that is newer than its directory would look as if it had been overwritten since.
-        let now = crate::sync::now();
-        for dir in dirs {
-            found.inner.names().set_modified(&dir, now).expect("the directory exists");
+        // With new times, the files would look like a copy.
+        for path in paths {
+            found.inner.copy_times(&self.inner, &path);
         }
         found.state.lock().disk.settle();
         found

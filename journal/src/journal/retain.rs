@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::{BufMut, BytesMut};
 use kseg_io_backends::IoError;
 
-use super::{Journal, Outcome, START, State};
+use super::{Journal, Outcome, START};
 use crate::error::Error;
 use crate::frame::{ENTRY_PREFIX, FrameHeader, PAYLOAD_MAX};
 use crate::replay::Opened;
@@ -38,12 +38,6 @@ impl Drop for Paused<'_> {
         state.sealing = false;
         drop(state);
         self.0.changed.notify_all();
-    }
-}
-
-impl State {
-    fn swap_files(&mut self) {
-        mem::swap(&mut self.active, &mut self.other);
     }
 }
 

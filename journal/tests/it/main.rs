@@ -1,6 +1,7 @@
 //! Tests of the journal on a simulated disk.
 
 mod copy_over;
+mod kept;
 mod limits;
 mod recipe;
 mod sample;

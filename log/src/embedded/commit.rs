@@ -12,8 +12,7 @@
 //! their batches bypass the tail: they are in the segment before the entry is written, or go there directly after it.
 //!
 //! If the journal is full, a commit waits for a checkpoint. If that frees too little, or the disk is almost full, a commit
-//! outside a transaction goes straight to its segment. So does the first commit after a clean shutdown if it is alone, so
-//! that a program that appends once never creates the journal.
+//! outside a transaction goes straight to its segment.
 
 #[cfg(test)]
 #[cfg(not(loom))]

@@ -1,5 +1,6 @@
 //! The store's part of a data directory: commits, the replay of the journal, the manifest's checks and resume points.
 
+pub(super) mod close;
 mod journal;
 pub(crate) mod left_over;
 mod logs;
@@ -27,7 +28,14 @@ pub(crate) struct DirStore {
     /// Whether a store's list of topics failed its checksum.
     had_altered_topics: bool,
     /// Whether all claims in the stored manifest still applied.
-    was_sealed: bool,
+    was_current: bool,
+    /// Whether the store was closed, and its segments have all records of its journal.
+    has_spent_journal: bool,
+    /// Whether its files are also as that close has left them, so that the open need not sync any.
+    was_undisturbed: bool,
+    /// Whether the open leaves a checkpoint of high watermarks to its logs.
+    wants_watermarks: bool,
+    identity: Option<u64>,
     /// Whether the directory is a plain copy of a store that was open.
     was_live_copy: bool,
     /// Whether the directory had a file of the journal.

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
+use kseg_journal::internal::{Ending, ending};
 use kseg_segment::Segment;
 
 pub(crate) use super::dir::takeover::Takeover;
@@ -47,12 +48,18 @@ pub(crate) use super::dir_shared::resume::Point;
 pub(crate) use super::partition::PartitionStore;
 pub(crate) use super::partition::claims::Claim;
 pub(crate) use super::partition::tail::Tail;
-pub(crate) use crate::files::manifest::{SegmentClaim, check_version};
+pub(crate) use crate::files::manifest::{SegmentClaim, Visitor, check_version};
 
 /// The resume point of a log that is being closed.
 pub(crate) type ClosingPoint = (Key, UnsyncedPoint);
 
 // Appends and reads
+
+/// Durably shows that a store is open, before a file of the log changes.
+#[inline]
+pub(crate) fn before_change(log: &Inner) -> Result<()> {
+    log.shared.as_ref().map_or(Ok(()), |dir| dir.begin_changes())
+}
 
 /// Returns the records that follow the log's segments. Only a store's commits add any.
 #[inline]
@@ -104,9 +111,9 @@ pub(crate) fn after_truncation(log: &Inner) -> Result<()> {
     log.lower_resume_point()
 }
 
-/// Seals the manifest. Without its latest frames, it would hide the records below the former log start.
+/// Replaces the manifest. Without its latest frames, it would hide the records below the former log start.
 pub(crate) fn after_lowering_start(dir: &DirInner) -> Result<()> {
-    dir.advance_seal(&mut dir.config.lock())
+    if is_store(dir) { dir.shared.store.manifest.compact() } else { Ok(()) }
 }
 
 /// Encodes a pending file, from which [`after_load`] appends `batch`.
@@ -120,16 +127,17 @@ pub(crate) fn pending_file(key: Key, offsets: &Range<Offset>, batch: &[u8]) -> V
 /// Prepares the data directory `root` for a log that is opened by itself. Fails if its logs must be opened through it.
 pub(crate) fn before_visit(backend: &dyn Backend, root: &Path, report: &mut LoadReport) -> Result<()> {
     check_version(backend, root)?;
-    if kseg_journal::exists(backend, root)? {
+    let has_manifest = backend.names().stat(&root.join(MANIFEST))?.is_some();
+    let snapshot = if has_manifest { DirSnapshot::read(backend, root)? } else { DirSnapshot::default() };
+
+    if !snapshot.has_spent_journal && ending(backend, root, None)? != Ending::AtMark {
         let cause = "its journal may hold records of this partition; open the directory as a store or `LogDir` \
                      first, or run `kseg repair --write` on it";
         return Err(Error::Metadata { path: root.to_owned(), cause: cause.to_owned() });
     }
 
-    // The visit removes the marker, without which nothing would show the files of another moment.
-    if backend.names().stat(&root.join(MANIFEST))?.is_some() {
-        report.left_over.extend(set_aside_if_copied(backend, &DirSnapshot::read(backend, root)?)?);
-    }
+    // After the visit, nothing would show the files of another moment.
+    report.left_over.extend(set_aside_if_copied(backend, &snapshot)?);
     Ok(())
 }
 
@@ -208,8 +216,8 @@ pub(crate) fn check_dir(dir: &DirInner, repair: Option<ReplayRepair<'_>>) -> Res
     if repair.is_some() { Ok(()) } else { dir.check_journal() }
 }
 
-/// Stores and seals the manifest. The caller then syncs the directory.
-pub(crate) fn before_removing_marker(dir: &DirInner) -> Result<()> {
+/// Marks a store as open, and brings its manifest up to date.
+pub(crate) fn before_changing_dir(dir: &DirInner) -> Result<()> {
     dir.begin_manifest()
 }
 
@@ -271,6 +279,7 @@ pub(crate) fn on_deleting_topic(dir: &DirInner, name: &str) -> Result<()> {
 
 /// Removes the records of deleted partitions from the journal, if they can have this topic `id`.
 pub(crate) fn before_creating_partition(dir: &DirInner, id: Option<Uuid>) -> Result<()> {
+    dir.shared.begin_changes()?;
     dir.store.journal.forget_deleted(id)
 }
 
@@ -291,6 +300,8 @@ pub(crate) fn before_removing_partition(
         if let Some(claim) = log.inner.recorder.claim() {
             claim.stop();
         }
+    } else {
+        dir.store.journal.expel_unopened(&dir.folder(partition))?;
     }
     dir.track_health(dir.shared.store.manifest.withdraw(Change::DeletePartition(partition.clone())))
 }
@@ -312,14 +323,9 @@ pub(crate) fn checkpoint(dir: &DirInner) -> Result<()> {
     dir.checkpoint_manifest()
 }
 
-/// Stores the seal, which shows that no other program has changed a store.
-pub(crate) fn seal_manifest(dir: &DirInner, config: &mut ConfigResolver) -> Result<()> {
-    dir.seal_manifest(config)
-}
-
-/// Returns the seal for the clean shutdown marker.
-pub(crate) fn manifest_seal(dir: &DirInner) -> Option<u64> {
-    dir.shared.store.manifest.seal()
+/// Returns whether the directory has a checkpoint of high watermarks.
+pub(crate) fn stores_watermarks(dir: &DirInner) -> bool {
+    dir.stores_watermarks()
 }
 
 /// Waits for a running commit. Later commits flush their logs.
@@ -339,25 +345,36 @@ pub(crate) fn closing_point(dir: &DirInner, log: &Log) -> Result<Option<ClosingP
     dir.point_before_close(log)
 }
 
-/// Records the resume points of the closed `logs`, and compacts the manifest. First removes the journal, if all of its records
-/// are written.
+/// Records the offsets and resume points of the closed `logs`. Returns whether the [run was short](super::dir::close).
 pub(crate) fn after_closing_logs(
     dir: &DirInner,
-    is_written: bool,
     points: Vec<ClosingPoint>,
     logs: &[(TopicPartition, Arc<Log>)],
-) -> Result<()> {
-    let journal = &dir.store.journal;
-    if is_written && (journal.is_enabled() || journal.has_replayed()) {
-        journal.remove_files()?;
+) -> Result<bool> {
+    dir.catch_up_claims();
+    if dir.record_closed(points, logs) && !is_store(dir) {
+        dir.track_health(dir.shared.store.manifest.compact())?;
     }
+    Ok(dir.has_only_appended())
+}
 
-    let manifest = &dir.shared.store.manifest;
-    let has_new_points = dir.record_closed(points, logs);
-    manifest.compact();
+/// Removes the entries of the journal, whose records are all durable in their segments.
+pub(crate) fn empty_journal(dir: &DirInner) -> Result<()> {
+    dir.store.journal.empty()
+}
 
-    // The checkpoints that follow sync the manifest of a store.
-    if has_new_points && !manifest.is_store() { dir.track_health(manifest.sync_if_space()) } else { Ok(()) }
+/// Replaces the manifest of a store with a snapshot.
+pub(crate) fn before_last_checkpoint(dir: &DirInner) -> Result<()> {
+    if is_store(dir) { dir.track_health(dir.shared.store.manifest.compact()) } else { Ok(()) }
+}
+
+/// Records the clean shutdown of a store, in place of Kafka's marker. Returns `false` if the disk is too full for that.
+pub(crate) fn record_close(
+    dir: &DirInner,
+    is_journal_spent: bool,
+    broker_epoch: Option<i64>,
+) -> Result<bool> {
+    dir.record_close(is_journal_spent, broker_epoch)
 }
 
 /// Closes the manifest, before the directory's lock is released.

@@ -32,8 +32,7 @@ use std::sync::{Arc, Weak};
 
 use kseg_format::Offset;
 use kseg_io_backends::internal::as_foreground;
-use kseg_io_backends::{Backend, IoError, Verdict};
-use kseg_journal::Journal;
+use kseg_io_backends::{Backend, IoError};
 
 use self::checkpoint::{Deletions, Scope};
 use self::claim::Claim;
@@ -44,7 +43,7 @@ use self::tails::Tails;
 use crate::embedded::partition::membership::{DirJournal, Ticket};
 use crate::embedded::partition::tail::Combine;
 use crate::error::class::ErrorClass;
-use crate::error::copy::copy_of;
+use crate::error::copy::device_error;
 use crate::error::{Error, Result};
 use crate::files::chunk::Chunk;
 use crate::files::partition_metadata::read_topic_id;
@@ -69,8 +68,6 @@ pub(crate) struct SharedJournal {
     errors: BackgroundErrors,
     /// Held while the files are created or removed.
     files: Mutex<Files>,
-    /// The journal in `files`. Unlike that lock, this one is never held across I/O.
-    created: Mutex<Weak<Journal>>,
     schedule: Mutex<Schedule>,
     /// Memory for the next entry.
     buffer: Mutex<Vec<u8>>,
@@ -114,7 +111,6 @@ impl SharedJournal {
             shared,
             errors,
             files: Mutex::default(),
-            created: Mutex::default(),
             schedule: Mutex::default(),
             buffer: Mutex::default(),
             touched: Mutex::default(),
@@ -299,11 +295,6 @@ impl std::fmt::Debug for SharedJournal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("SharedJournal").field("dir", &self.dir).finish_non_exhaustive()
     }
-}
-
-/// Returns a copy of a failed write or sync of the journal, for one of its callers.
-pub(crate) fn device_error(cause: &IoError) -> Error {
-    copy_of(cause).with_verdict(Verdict::Damaged).into()
 }
 
 /// Runs `work` for one log at a time, so that a commit's sync queues behind at most one of theirs.

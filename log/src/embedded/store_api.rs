@@ -22,7 +22,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::TopicPartition;
-use kseg_format::metadata_files::CleanShutdown;
 use kseg_io_backends::Backend;
 
 pub use self::dir::StoreDir;
@@ -34,13 +33,12 @@ pub use crate::embedded::dir_shared::resume::ClosedLog;
 pub use crate::embedded::partition::tail::{Frozen, Sizes};
 use crate::error::Result;
 pub use crate::error::class::{ErrorClass, is_permission_denied};
-use crate::file_limits;
-pub use crate::files::config::hidden_encodings::LOST_SETTINGS;
-use crate::files::config::hidden_encodings::seal_in_marker;
 use crate::files::config::saved::SavedConfig;
 pub use crate::files::config::saved::read_config_file;
+pub use crate::files::config::topics_file::LOST_SETTINGS;
+use crate::files::manifest;
 pub use crate::inspect::record_reader::files::FileSource;
-use crate::kafka::config::is_broker_dir;
+use crate::kafka::config::has_broker_files;
 pub use crate::kafka::dir::move_folder::move_entry;
 use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::partition::Log;
@@ -92,21 +90,17 @@ pub fn open_for_tool(path: &Path, options: LogDirOptions) -> Result<LogDir> {
     LogDir::open_protected(path, options)
 }
 
-/// Withdraws the manifest's claim to the journal in `root`, for a caller that hides the journal in an overlay.
+/// Discards the entries of the journal in `root` without a replay, and the manifest's claim to it. A closed store stays closed.
 pub fn forget_journal(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
-    LogDir::withdraw_journal_claim(backend, root)
+    LogDir::forget_journal(backend, root)
 }
 
-/// Returns whether `path` is a cleanly closed store with saved defaults. Reads neither its manifest nor its topics.
+/// Returns whether `path` is a cleanly closed store with saved defaults. Decodes neither its manifest nor its topics.
 pub fn is_closed_store(backend: &dyn Backend, path: &Path) -> bool {
     let check = || -> Result<bool> {
-        let names = backend.names();
-        let marker = file_limits::PROPERTIES.read(names, &path.join(CleanShutdown::FILE_NAME))?;
-        let has = |name: &str| Ok(names.stat(&path.join(name))?.is_some());
-
-        Ok(marker.as_deref().and_then(seal_in_marker).is_some()
-            && has(LogDir::TOPICS_FILE)?
-            && !is_broker_dir(has, marker.as_deref())?
+        Ok(manifest::is_closed(backend, path)?
+            && backend.names().stat(&path.join(LogDir::TOPICS_FILE))?.is_some()
+            && !has_broker_files(backend, path)?
             && SavedConfig::read(backend, path)?.defaults.contains_key("retention.ms"))
     };
     // The open reports a file that cannot be read.

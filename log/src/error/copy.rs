@@ -2,7 +2,9 @@
 
 use std::io;
 
-use kseg_io_backends::IoError;
+use kseg_io_backends::{IoError, Verdict};
+
+use super::Error;
 
 /// Returns an error with the same call, path, range, cause and verdict.
 pub(crate) fn copy_of(error: &IoError) -> IoError {
@@ -31,4 +33,9 @@ mod tests {
         assert_eq!((copy.at(), copy.size()), (Some(4096), Some(100)));
         assert_eq!(copy.to_string(), error.to_string());
     }
+}
+
+/// Returns a copy of a failed write or sync, for one of the callers that have shared it.
+pub(crate) fn device_error(cause: &IoError) -> Error {
+    copy_of(cause).with_verdict(Verdict::Damaged).into()
 }

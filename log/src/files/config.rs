@@ -1,9 +1,7 @@
 //! The files that store topics and their settings.
 
 pub(crate) mod folder_settings;
-pub(crate) mod hidden_encodings;
 pub(crate) mod saved;
 pub(crate) mod saved_change;
-pub(crate) mod seal;
 pub(crate) mod topic_changes;
 pub(crate) mod topics_file;

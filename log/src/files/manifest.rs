@@ -5,13 +5,14 @@
 //! - New data is recorded after its own sync, without another one. The journal's progress overwrites the same frame.
 //! - A removal is recorded and synced before any file changes.
 //!
-//! Brokers and earlier releases do not maintain it. The [seal](crate::config::seal) shows whether one of them has opened the directory, and
-//! the claims are then replaced by those that Kafka's checkpoints support. `DirSnapshot` compares the claims
-//! with the files, and `docs/on-disk-format.md` describes the format.
+//! A store is closed if the manifest ends with a [`Close`], and the journal has no frame after the manifest's mark. `DirSnapshot`
+//! compares the claims with the files, and `docs/on-disk-format.md` describes the format.
 //!
-//! Without the seal, Kafka's files reveal a missing folder, a log that ends below its recovery point, and an index whose segment is
-//! missing or empty. A reported loss stays reported, and a lost journal is still found. A crashed store whose manifest lists a journal
-//! needs no seal, because a broker would not have removed it.
+//! A broker and a standalone log do not maintain the manifest. After their *visit*, the claims are replaced by those that Kafka's
+//! checkpoints support. The log records its visit. A broker leaves its high watermarks or its clean shutdown marker.
+//!
+//! After a visit, Kafka's files reveal a missing folder, a log that ends below its recovery point, and an index whose segment is
+//! missing or empty. A reported loss stays reported, and a lost journal is still found.
 //!
 //! # Losses that can go unnoticed
 //!
@@ -20,18 +21,16 @@
 //! - After a power loss or a failed sync of the manifest, it may know only the records, deletions and commits up to the last checkpoint.
 //!   The later ones can be lost to damage that looks like a torn write.
 //! - After a kill, the manifest can lack about the last 10 ms of commits, if one of the last two seconds had more than 1,000 commits.
-//! - `Log::open` on one partition fails if any partition has a loss, and otherwise removes the seal. The other partitions then rely on
+//! - `Log::open` on one partition fails if any partition has a loss, and otherwise records its visit. The other partitions then rely on
 //!   Kafka's files until the directory is opened again.
 //! - The manifest has the journalled offsets of only 128 partitions at a time. The others can reuse the offsets of a lost journal after
 //!   a repair.
 //! - If the manifest is lost, only Kafka's files and the journal reveal a further loss. They do not reveal an older copy of the journal.
-//!   If the journal and `kseg-topics.changes` are lost too, no evidence remains.
-//! - A crashed store without a journal relies on Kafka's files if `kseg-topics.changes` is lost while it records no change of a topic.
-//!   The store reports nothing, because no setting is missing, but the seal is lost with the file.
-//! - If the disk and the reserve are both full, the store can mark the manifest as outdated, empty it or drop its seal, as
+//!   The recovery points lag by up to 63 short runs.
+//! - If the disk and the reserve are both full, the store can mark the manifest as outdated or empty it, as
 //!   `manifest/writer.rs` describes. After a crash in that state, a lost journal can be missed, and a lost first segment can be mistaken
 //!   for an expired one. If a copy-on-write disk refuses to store losses that are all below the log start offsets, the store forgets them.
-//! - While the manifest is lost, outdated, emptied or without its seal, a compacted segment that has lost its end can look as if
+//! - While the manifest is lost, outdated, emptied or visited, a compacted segment that has lost its end can look as if
 //!   compaction had shortened it. A backup then misses the loss too.
 //! - If a partition loses its only segment before the manifest or a checkpoint covers its records, it continues at the base offset of
 //!   that segment, with a warning. If the indexes are lost too, it can restart at 0.
@@ -41,14 +40,14 @@
 //!
 //! # Reports that can be wrong
 //!
-//! - A crashed store that has lost its journal needs a repair even if the journal was empty. So does one that had no journal and has
-//!   lost its manifest.
+//! - A store that has lost its journal needs a repair even if it was closed, or the journal was empty. So does one that had no journal
+//!   and has lost its manifest.
 //! - A full copy-on-write disk can keep a loss in the manifest although the topic was deleted or the segment was put back since the last
 //!   checkpoint.
-//! - If the manifest is replaced by an older copy from the same run, the store can report a false loss after a crash. A repair clears it.
+//! - If the manifest is replaced by an older copy from the last runs, the store can report a false loss after a crash. A repair clears it.
 //! - If a segment is lost before the manifest has it, and the log starts inside a journalled batch, the store reports that batch as lost
 //!   and saves it to a `.cut` file. `kseg repair` restores it if it runs before the open.
-//! - Without the manifest or its seal, a backup during a compaction can mistake compacted records for lost ones, and fail. A later one
+//! - Without the manifest or after a visit, a backup during a compaction can mistake compacted records for lost ones, and fail. A later one
 //!   succeeds.
 //! - If the manifest is damaged while the store runs, a segment that expires just before a crash, or on a full disk, can be reported as
 //!   lost.
@@ -57,18 +56,23 @@ mod codec;
 mod copy;
 mod cursor;
 mod read;
+mod visit;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_io_backends::Stat;
 use kseg_journal::Mark;
 
 pub use self::copy::CopyManifest;
 pub(crate) use self::cursor::ManifestCursor;
+pub(crate) use self::read::is_closed;
 pub use self::read::{Condition, Stored, check_version};
+pub(crate) use self::visit::record_visit;
 pub use self::writer::ManifestWriter;
 use crate::files::config::topics_file::{Topic, Topics};
 use crate::runtime::random::random;
@@ -86,6 +90,33 @@ pub(crate) const ALL_SEGMENTS: Range<Offset> = Offset::ZERO..Offset::new(i64::MA
 
 /// The accepted losses of each partition that has any.
 type Accepted = BTreeMap<TopicPartition, Vec<Range<Offset>>>;
+
+/// The encoded resume point of each partition that has one, by its topic id and its index.
+pub(crate) type ResumeRows = BTreeMap<(Uuid, i32), Bytes>;
+
+/// A writer that does not maintain the manifest, and may have changed the files since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Visitor {
+    /// A standalone log, which leaves its `kseg-state` in each folder that it opens.
+    Log = 1,
+    Other = 2,
+}
+
+/// The record of a clean shutdown. It is valid only as the last change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Close {
+    /// Whether the segments have all records of the journal up to the manifest's mark.
+    pub(crate) is_journal_spent: bool,
+    pub(crate) broker_epoch: Option<i64>,
+    /// The [time](modified_ns) of `kseg-topics.json`, which a copy changes. A backup has none.
+    pub(crate) topics_modified: Option<u64>,
+}
+
+/// Returns the modification time of a file in nanoseconds since 1970, or 0 if there is no such file.
+pub(crate) fn modified_ns(file: Option<Stat>) -> u64 {
+    let since_epoch = file.and_then(|file| file.modified.duration_since(UNIX_EPOCH).ok());
+    since_epoch.unwrap_or_default().as_nanos() as u64
+}
 
 /// The contents of a manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -109,8 +140,13 @@ pub struct Manifest {
     pub deleted: VecDeque<Uuid>,
     /// A counter of deleted topics.
     pub(crate) deletions: u64,
-    /// The encoded table of resume points.
-    pub(crate) resume_points: Bytes,
+    pub(crate) resume_points: ResumeRows,
+    /// The identity of the directory, which a copy does not have.
+    pub(crate) identity: Option<u64>,
+    pub(crate) visitor: Option<Visitor>,
+    /// Whether kseg writes the checkpoint of high watermarks, as it does for a replica. Otherwise that file shows a broker's visit.
+    pub(crate) has_watermarks: bool,
+    pub(crate) close: Option<Close>,
 }
 
 /// The claim about a topic's entry in `kseg-topics.json`.
@@ -179,7 +215,13 @@ pub enum Change {
     Journalled(BTreeMap<TopicPartition, Offset>),
     Accept(TopicPartition, Range<Offset>),
     Deleted(u64, Vec<Uuid>),
-    ResumePoints(Bytes),
+    ResumePoints(ResumeRows),
+    /// Sets one row, or removes it if it is empty.
+    ResumePoint((Uuid, i32), Bytes),
+    Identity(Option<u64>),
+    Visitor(Option<Visitor>),
+    Watermarks(bool),
+    Close(Close),
 }
 
 impl Manifest {
@@ -213,7 +255,24 @@ impl Manifest {
                 self.deleted = ids.into();
                 true
             }
-            Change::ResumePoints(table) => set(&mut self.resume_points, table),
+            Change::ResumePoints(rows) => set(&mut self.resume_points, rows),
+            Change::ResumePoint(key, row) if row.is_empty() => self.resume_points.remove(&key).is_some(),
+            Change::ResumePoint(key, row) => self.resume_points.insert(key, row.clone()) != Some(row),
+            Change::Identity(identity) => set(&mut self.identity, identity),
+            Change::Visitor(visitor) => set(&mut self.visitor, visitor),
+            Change::Watermarks(has_watermarks) => set(&mut self.has_watermarks, has_watermarks),
+            Change::Close(close) => set(&mut self.close, Some(close)),
+        }
+    }
+
+    /// Returns whether `change` only follows appends to known partitions. A manifest that lacks it is then still true.
+    fn is_extended_by(&self, change: &Change) -> bool {
+        match change {
+            Change::Partition(partition, new) | Change::Splice(partition, _, new) => {
+                let old = self.partitions.get(partition).map(|old| &old.offsets);
+                old.is_some_and(|old| old.start == new.offsets.start && old.end <= new.offsets.end)
+            }
+            _ => matches!(change, Change::Journal(Some(_)) | Change::Journalled(_) | Change::ResumePoint(..)),
         }
     }
 
@@ -377,6 +436,9 @@ impl Manifest {
             Change::Journalled(self.journalled.clone()),
             Change::Deleted(self.deletions, self.deleted.iter().copied().collect()),
             Change::ResumePoints(self.resume_points.clone()),
+            Change::Identity(self.identity),
+            Change::Visitor(self.visitor),
+            Change::Watermarks(self.has_watermarks),
         ];
         if self.is_store {
             changes.push(Change::MarkStore);
@@ -486,6 +548,7 @@ impl Manifest {
     /// The claim to the journal stays, because a broker does not remove those files.
     pub(crate) fn drop_claims(&mut self, topics: Option<&Topics>) {
         self.outdated_topics = None;
+        self.close = None;
         self.unresolved.retain(|partition, _| {
             let claimed_id = self.topics.get(&partition.topic).map(TopicClaim::id);
             topics.is_some_and(|topics| topics.0.get(&partition.topic).map(|topic| topic.id) == claimed_id)

@@ -17,9 +17,6 @@ use crate::file_limits;
 /// Kafka's checkpoints of offsets.
 pub const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
 
-/// The free space below which a disk counts as full.
-const SPACE_MIN: u64 = 16 << 20;
-
 /// The suffix for the backup of a corrupt checkpoint.
 const DAMAGED: &str = ".damaged";
 
@@ -89,27 +86,6 @@ impl OffsetCheckpoint {
         file_limits::CHECKPOINT.replace(names, &self.path, &print_offsets(offsets))?;
         self.damage = None;
         Ok(())
-    }
-
-    /// Works like [`write`](Self::write), but a power loss can restore the old entries until the caller syncs the directory.
-    pub(crate) fn write_before_sync(
-        &mut self,
-        names: &dyn Namespace,
-        offsets: &BTreeMap<TopicPartition, Offset>,
-    ) -> Result<()> {
-        let entries = offsets.iter().map(|(partition, &offset)| (partition, offset));
-        // On a full disk, a store's reserve takes the blocks of the old file, which only the sync frees.
-        if self.damage.is_some() || names.available_space(&self.path).is_some_and(|space| space < SPACE_MIN) {
-            return self.write(names, entries);
-        }
-
-        let text = print_offsets(entries);
-        file_limits::CHECKPOINT.check(&self.path, text.len() as u64)?;
-
-        let temporary = self.path.with_extension("tmp");
-        names.remove(&temporary)?;
-        names.write(&temporary, &text, true)?;
-        Ok(names.rename(&temporary, &self.path)?)
     }
 
     /// Sets a partition's offset, or removes its entry if `offset` is `None`. Writes the file only if the

@@ -20,7 +20,7 @@ pub use resolved::{ConfigOrigin, ResolvedConfig};
 pub use resolver::ConfigResolver;
 pub use sources::ConfigSources;
 pub use sources::has_broker_files;
-pub(crate) use sources::is_broker_dir;
+pub(crate) use sources::{claim_broker_epoch, is_broker_dir};
 pub use value::{CleanupPolicy, CompressionType, ThrottledReplicas};
 
 use value::Value;

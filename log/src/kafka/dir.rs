@@ -3,15 +3,15 @@
 //! | File | Purpose |
 //! |---|---|
 //! | `.lock` | Locked while the directory is open |
-//! | `.kafka_cleanshutdown` | Written by a clean shutdown and removed on open |
+//! | `.kafka_cleanshutdown` | Written by a replica's clean shutdown and removed on open. A store records that in its manifest |
 //! | `recovery-point-offset-checkpoint` | The first offset of each partition that is not known to be durable |
 //! | `log-start-offset-checkpoint` | Log start offsets that are above the first segment's base offset |
-//! | `replication-offset-checkpoint` | The high watermark of each partition |
+//! | `replication-offset-checkpoint` | The high watermark of each partition of a replica |
 //! | `kseg-manifest` | The resume points, and the topics, segments and journal that a store must have |
 //! | `kseg-topics.json` | The topics of a standalone directory and their configuration |
 //! | `kseg-topics.changes` | Recent changes to the topics and configuration of a large directory. Merged on open and shutdown |
 //! | `kseg-config.json` | Saved directory defaults and partition configurations |
-//! | `kseg-journal.0`, `kseg-journal.1` | Recent commits to several logs. Replayed on open and removed on shutdown |
+//! | `kseg-journal.0`, `kseg-journal.1` | Recent commits to several logs. Replayed after a crash. Only a store keeps them after a shutdown |
 //!
 //! Logs are opened on demand, or all at once by [`LogDir::load_all`]. Checkpoint entries of unopened logs are
 //! preserved.
@@ -64,7 +64,7 @@ use std::sync::Arc;
 
 use kseg_format::TopicPartition;
 use kseg_format::checkpoint::CheckpointError;
-use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
+use kseg_format::metadata_files::MetaProperties;
 use kseg_io_backends::internal::DirAnchor;
 
 use self::checkpoints::{CheckpointedOffsets, Checkpoints};
@@ -118,7 +118,7 @@ const MARKER_SIZE_MAX: u64 = 64 * 1024;
 ///     let log = dir.get_or_create(&TopicPartition::new("orders", 0), None)?;
 ///     log.append_record(Some(b"key"), Some(b"value"))?;
 ///     log.sync()?; // the record is durable and committed
-///     dir.shutdown()?; // flushes, and writes the clean shutdown marker
+///     dir.shutdown()?; // flushes, and records the clean shutdown
 ///     Ok(())
 /// }
 /// ```
@@ -131,7 +131,8 @@ pub(crate) struct DirInner {
     pub(crate) path: PathBuf,
     pub(crate) options: LogDirOptions,
     pub(crate) clean: bool,
-    marker: CleanShutdown,
+    /// The epoch that the last clean shutdown has stored.
+    broker_epoch: Option<i64>,
     pub(crate) damaged_checkpoints: Vec<CheckpointError>,
     /// The store's state of this directory. Only [`hooks`] may look inside.
     pub(crate) store: hooks::DirStore,
@@ -199,7 +200,7 @@ impl LogDir {
     /// Returns the broker epoch from the clean shutdown marker found on open, if any. The next clean shutdown
     /// writes the same epoch.
     pub fn broker_epoch(&self) -> Option<i64> {
-        self.inner.marker.broker_epoch
+        self.inner.broker_epoch
     }
 
     /// Returns whether the directory was new or had been shut down cleanly when it was opened.

@@ -460,14 +460,14 @@ impl Inner {
         Ok(())
     }
 
-    /// Fails unless the calling thread may append or remove records.
+    /// Fails unless the calling thread may append or remove records, and prepares the directory for that.
     #[inline]
     pub(crate) fn check_changeable(&self, writer: &Writer) -> Result<()> {
         self.check_writable()?;
         if writer.exclusive.is_some_and(|owner| owner != current().id()) {
             return Err(Error::Busy { dir: self.dir.clone(), work: "an exact truncation" });
         }
-        Ok(())
+        hooks::before_change(self)
     }
 
     #[cold]
@@ -501,13 +501,16 @@ impl Inner {
             is_lean: self.opens_lean_segments(),
             // Only a store manages the space itself. It has a reserve for these files.
             requires_index_files: self.scheduler.holds_removals(),
-            has_lagging_indexes: self.recorder.is_standalone() && self.opens_lean_segments(),
+            has_lagging_indexes: (self.recorder.is_standalone() || self.recorder.claim().is_some())
+                && self.opens_lean_segments(),
             ..self.segment_config()
         }
     }
 
     pub(crate) fn new_segment(&self, base: Offset) -> Result<Arc<Segment>> {
-        let config = self.writable_segment_config();
+        let mut config = self.writable_segment_config();
+        // A directory has too many logs to keep the descriptors of new indexes.
+        config.has_lagging_indexes &= self.recorder.is_standalone();
         self.adopt_new_segment(Segment::create(
             self.backend.clone(),
             &self.dir,

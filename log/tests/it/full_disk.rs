@@ -338,7 +338,9 @@ fn check_way_out(disk: &mut dyn Disk, (opener, end, deletion): (Opener, End, Del
     assert_eq!(bases(log)[0], if start == 17 { 15 } else { log_end });
 
     // A data directory stores any other start with its next checkpoint.
-    let stored_start = if is_durable || second.dir.is_none() { start } else { bases(log)[0] };
+    // So does a manifest that has had space at the last close.
+    let has_manifest = (opener, end) == (Opener::UnreplicatedDir, End::EarlyClose);
+    let stored_start = if is_durable || second.dir.is_none() || has_manifest { start } else { bases(log)[0] };
     log.flush(true).unwrap();
     second.end(End::Kill);
     if end == End::PowerLoss && is_durable {

@@ -488,6 +488,10 @@ impl Repair {
                 checkpointed.chain(claim.and(context.snapshot.durable_end(id))).collect()
             }
         };
+        // A short run leaves the recovery points behind.
+        let claim =
+            context.snapshot.claim(id).filter(|claim| kind == DirKind::Current && claim.segments.is_some());
+        let claimed_end = claim.map(|claim| claim.offsets.end);
         let claimed_start = context.snapshot.claim(id).map(|claim| claim.offsets.start);
         let mut log_start = claimed_start.max(stored(LOG_STARTS)).unwrap_or(Offset::ZERO);
         if journalled.is_some() {
@@ -500,9 +504,10 @@ impl Repair {
                 && pending.coverage.last_run().contains(&log_start)
         });
 
+        let is_closed = context.is_closed && journalled.is_none();
         let mut partition = Partition {
             log_start,
-            closed_end: stored(RECOVERY_POINTS).filter(|_| context.is_closed && journalled.is_none()),
+            closed_end: if is_closed { stored(RECOVERY_POINTS).max(claimed_end) } else { None },
             files,
             report: &report,
             reached,

@@ -9,10 +9,11 @@ use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Entry};
+use kseg_journal::internal::{Ending, ending};
 use kseg_log::directory::{DirKind, Topic};
 use kseg_log::internal::files::{
-    Change, Condition, Manifest, ManifestWriter, PartitionClaim, SavedConfig, Stored, TopicClaim, Topics,
-    file_limits, new_id, read_topic_id,
+    Change, Manifest, ManifestWriter, PartitionClaim, STORE_DEFAULTS, SavedConfig, Stored, TopicClaim,
+    Topics, file_limits, new_id, read_topic_id,
 };
 use kseg_log::internal::inspect::{DirSnapshot, FolderState, LEFT_OVER, LossKind, left_over_in};
 use kseg_log::internal::own_files;
@@ -20,16 +21,13 @@ use kseg_log::internal::own_files::{
     CONFIG, MANIFEST, POSITIONS_TOPIC, Place, TOPIC_CHANGES, TOPICS, removal_marker,
 };
 use kseg_log::internal::repair::left_over_in_dir;
-use kseg_log::internal::store::LOST_SETTINGS;
+use kseg_log::internal::store::{LOST_SETTINGS, forget_journal};
 use kseg_log::{Error, Result};
 
 use super::action::Action;
 use super::files::Scope;
 use super::partition::Repaired;
 use super::plan::{Draft, StepKind};
-
-/// The saved configuration of a new store.
-const STORE_DEFAULTS: &str = r#"{"version":1,"defaults":{"retention.ms":"-1"}}"#;
 
 /// A change of the manifest.
 #[derive(Clone, Debug)]
@@ -178,19 +176,13 @@ fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft)
         }
     }
 
-    draft.replace(root.join(TOPICS), topics.to_bytes(root)?, message);
+    // The next open stores the sequence number that the manifest has then.
+    draft.replace(root.join(TOPICS), topics.to_bytes(root, manifest.is_store.then_some(0))?, message);
 
     // Damaged or older lines would override the restored file.
     let changes = root.join(TOPIC_CHANGES);
     if backend.names().stat(&changes)?.is_some() {
-        draft.actions.push(Action::Replace(
-            changes,
-            if snapshot.stored.condition == Condition::Current {
-                snapshot.stored.seal_line()
-            } else {
-                Vec::new()
-            },
-        ));
+        draft.actions.push(Action::Replace(changes, Vec::new()));
     }
     Ok(topics)
 }
@@ -283,7 +275,16 @@ fn topics_of_folders(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<To
 
 /// Applies `updates` durably to the manifest in `root`, if the directory is a store.
 pub(super) fn apply(backend: &Arc<dyn Backend>, root: &Path, updates: Vec<Update>) -> Result<()> {
-    let stored = DirSnapshot::read(&**backend, root)?.infer_if_store(&**backend)?.stored;
+    let mut snapshot = DirSnapshot::read(&**backend, root)?;
+
+    // After a crash, the frames that a closed store keeps would undo a repair. A replay skips trimmed records.
+    let is_trim = matches!(updates.first(), Some(Update::Trimmed { .. }));
+    if snapshot.has_spent_journal && !is_trim && ending(&**backend, root, None)? != Ending::AtMark {
+        forget_journal(backend, root)?;
+        snapshot = DirSnapshot::read(&**backend, root)?;
+    }
+
+    let stored = snapshot.infer_if_store(&**backend)?.stored;
     if !stored.manifest.is_store {
         return Ok(());
     }

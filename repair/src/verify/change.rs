@@ -52,7 +52,7 @@ impl Change<'_> {
     pub(super) fn keeps(&self, finding: &Finding) -> bool {
         let [before, after] = self.stamps;
         let keeps_file = |name: &std::ffi::OsStr| before.get(name) == after.get(name);
-        let keeps_partition = self.snapshots[0].has_same_marker(self.snapshots[1])
+        let keeps_partition = self.snapshots[0].has_same_close(self.snapshots[1])
             && keeps_file(PartitionMetadata::FILE_NAME.as_ref());
         if !keeps_partition || (is_comparison(finding) && !self.keeps_checkpoints()) {
             return false;

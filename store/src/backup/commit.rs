@@ -20,8 +20,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::checkpoint::checkpoint_files::{HIGH_WATERMARKS, LEADER_EPOCHS};
+use kseg_format::metadata_files::{CleanShutdown, PartitionMetadata};
 use kseg_format::{Offset, Uuid};
 use kseg_io_backends::{Entry, Held, IoError, Kind, Op, OpenHow, wait_all, write_all};
 use kseg_log::LogDir;
@@ -44,7 +44,9 @@ pub const CONFIG_FILE: &str = own_files::CONFIG;
 /// The end of the name of a partition's staged file.
 const STAGED: &str = ".staged";
 /// The prefixes of the files that a backup or its opening adds, and that must not outlive it.
-const LEFTOVERS: [&str; 9] = [
+const LEFTOVERS: [&str; 11] = [
+    CleanShutdown::FILE_NAME,
+    HIGH_WATERMARKS,
     own_files::UNFINISHED_COPY,
     own_files::RESERVE_PREFIX,
     own_files::JOURNAL_PREFIX,

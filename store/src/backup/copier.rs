@@ -10,18 +10,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_format::checkpoint::checkpoint_files::{
-    CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
+    CLEANER_OFFSETS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
 };
 use kseg_format::checkpoint::print_offsets;
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{BatchHeader, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, RawFile};
+use kseg_log::LogConfig;
 use kseg_log::internal::inspect::{DirSnapshot, Offloaded, memory_file};
 use kseg_log::internal::own_files::POSITIONS_SNAPSHOT;
 use kseg_log::internal::store::read_config_file;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::read::ReadWarning;
-use kseg_log::{LogConfig, LogDir};
 
 use super::cut::{Cut, ID_FILE, Source, Span, directory_identity};
 use super::evidence::{accepted_losses, check_compacted};
@@ -369,16 +369,12 @@ impl<'a> Copier<'a> {
             }
             partitions.insert(name, copy);
         }
-        let ends = print_offsets(ends);
         let mut files = vec![
-            (RECOVERY_POINTS, ends.clone()),
-            (HIGH_WATERMARKS, ends),
+            (RECOVERY_POINTS, print_offsets(ends)),
             (LOG_STARTS, print_offsets(starts)),
             (CLEANER_OFFSETS, print_offsets(compacted)),
         ];
-        let topics_file = manifest::topics_file(&cut.topics);
-        files.extend(claims.finish(&topics_file)?);
-        files.push((LogDir::TOPICS_FILE, topics_file));
+        files.extend(claims.finish(manifest::registered_topics(&cut.topics))?);
         let config = read_config_file(source.backend(), source.path())?;
         files.extend(config.map(|config| (commit::CONFIG_FILE, config)));
         files.extend(Overflow::files(&cut.overflow));

@@ -5,7 +5,8 @@ use std::ops::Range;
 use std::path::Path;
 
 use kseg_format::{Offset, Uuid};
-use kseg_log::directory::{DirKind, check_topic_name, parse_dir_name};
+use kseg_log::directory::{DirKind, Topic, check_topic_name, parse_dir_name};
+use kseg_log::internal::files;
 use kseg_log::internal::own_files;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -131,13 +132,12 @@ pub(super) fn is_partition(name: &str) -> bool {
     matches!(parse_dir_name(name), Ok((partition, DirKind::Current)) if check_topic_name(&partition.topic).is_ok())
 }
 
-/// Returns the contents of `kseg-topics.json`, in the version that every release reads.
-pub fn topics_file(topics: &Topics) -> Vec<u8> {
+/// Returns the entries of `kseg-topics.json`.
+pub fn registered_topics(topics: &Topics) -> files::Topics {
     let entries = topics.iter().filter(|(_, topic)| topic.registered).map(|(name, topic)| {
-        (name, serde_json::json!({ "id": topic.id.to_string(), "partitions": topic.partitions, "config": topic.config }))
+        (name.clone(), Topic::from_parts(topic.id, topic.partitions.cast_signed(), topic.config.clone()))
     });
-    format!("{:#}\n", serde_json::json!({ "version": 1, "topics": entries.collect::<BTreeMap<_, _>>() }))
-        .into_bytes()
+    files::Topics(entries.collect())
 }
 
 fn print_id<S: Serializer>(id: &Uuid, serializer: S) -> Result<S::Ok, S::Error> {

@@ -7,10 +7,9 @@ use std::path::{Path, PathBuf};
 use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
 use kseg_io_backends::OpenHow;
-use kseg_log::internal::inspect::CopyManifest;
 
+use super::TopicEntry;
 use super::segment::{Extension, SegmentCopy, epochs_file};
-use super::{CONFIG_FILE, TopicEntry};
 use crate::topics::config::{base_config, pairs};
 use crate::{Backend, Error, ErrorKind, Result};
 
@@ -73,15 +72,5 @@ pub fn write_side_files(
         let sizes = bases.iter().zip(&segments).map(|(&base, segment)| (Offset::new(base), segment.size));
         files.segments = Some(sizes.collect());
     }
-    Ok(files)
-}
-
-/// Returns the names and contents of a store's default settings, its manifest and the marker that seals it, in that order.
-pub fn closed_store_files(claims: CopyManifest, topics_file: &[u8]) -> Result<Vec<(&'static str, Vec<u8>)>> {
-    // Without this default, a tool would apply Kafka's retention time.
-    let config = serde_json::json!({ "version": 1, "defaults": { "retention.ms": "-1" } });
-
-    let mut files = vec![(CONFIG_FILE, format!("{config:#}\n").into_bytes())];
-    files.extend(claims.finish(topics_file)?);
     Ok(files)
 }

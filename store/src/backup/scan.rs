@@ -265,7 +265,7 @@ impl Directory {
     fn find_losses(&self) -> Result<(Option<String>, Vec<String>)> {
         let backend = &*self.backend;
         let snapshot = match self.snapshot()?.assume_store(backend) {
-            // Without a seal, that call lists every folder. An upload still finds the losses among its new records.
+            // After a visit, that call lists every folder. An upload still finds the losses among its new records.
             Err(_) if !self.unreadable.is_empty() => self.snapshot()?,
             assumed => assumed?,
         };

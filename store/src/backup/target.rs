@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Batch, Batches, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Held, Kind, RawFile};
 use kseg_log::internal::inspect;
@@ -211,8 +210,8 @@ impl Target {
             return Err(written("it has a damaged journal"));
         }
 
-        let marker = self.backend.names().stat(&self.path.join(CleanShutdown::FILE_NAME));
-        let has_crashed = marker.map_err(Error::storage)?.is_none();
+        let has_crashed =
+            !inspect::DirSnapshot::load(&*self.backend, &self.path).is_ok_and(|dir| dir.is_closed());
         for partition in found.partitions.keys() {
             let folder = self.path.join(partition.to_string());
             let journalled =

@@ -145,8 +145,8 @@ impl StoreBuilder {
     /// Sets the size in bytes up to which the journal grows, or disables it with 0. Default: 128 MiB.
     ///
     /// Small durable appends to all partitions share one sync of the journal, and reach their segments later in larger
-    /// batches. It takes at most an eighth of the free disk space, and exists only while the store is open or after a
-    /// crash. Without it, each partition writes and syncs its own segment.
+    /// batches. It takes at most an eighth of the free disk space, and at most 1 MiB once the store is closed. Without
+    /// it, each partition writes and syncs its own segment, and the journal's files only show whether the store is open.
     pub fn journal_size(mut self, bytes: u64) -> Self {
         self.limits.journal_bytes = bytes;
         self
@@ -388,10 +388,6 @@ impl StoreBuilder {
             return Ok(Store { shared, recovery });
         }
 
-        let is_reopened = recovery.clean_shutdown && shared.catalog.partition_count() > 0;
-        if let Some(committer) = shared.catalog.committer.as_ref().filter(|_| is_reopened) {
-            committer.skip_journal_once();
-        }
         shared.catalog.reserve.start(shared.catalog.partition_count());
         shared.positions.try_restore(&shared.catalog);
         shared.positions.drain_if_space(&shared.catalog)?;

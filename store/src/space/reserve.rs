@@ -18,11 +18,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::metadata_files::{CleanShutdown, PartitionMetadata};
+use kseg_format::metadata_files::PartitionMetadata;
 use kseg_io_backends::internal::DirAnchor;
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, Verdict};
 use kseg_log::directory::{DirKind, parse_dir_name};
 use kseg_log::internal::own_files;
+use kseg_log::internal::store::is_closed_store;
 
 pub(crate) use self::backend::ReserveBackend;
 use crate::space::holds::Holds;
@@ -138,10 +139,12 @@ fn size_of_spare(index: usize) -> u64 {
 
 /// Returns whether `path` is a file that each restart writes, and that a store can do without.
 ///
-/// Without the marker, the next open runs recovery. Without a new manifest, the old one stays. Their spares do not return
+/// Without a journal, the next run syncs the manifest. Without a new manifest, the old one stays. Their spares do not return
 /// while another process takes each freed block, so repeated restarts would use up the reserve.
 fn is_optional(path: &Path) -> bool {
-    path.file_stem().is_some_and(|stem| stem == CleanShutdown::FILE_NAME || stem == own_files::MANIFEST)
+    let is_journal =
+        path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(own_files::JOURNAL_PREFIX));
+    is_journal || path.file_stem().is_some_and(|stem| stem == own_files::MANIFEST)
 }
 
 /// Returns whether `path` is the folder or one of the first files of a new partition, other than that of the positions.
@@ -176,7 +179,7 @@ impl Reserve {
         // Opening the directory reports the error, unless it does not exist yet.
         let names = backend.names();
         // A spare with contents is left from an interrupted rename. A clean shutdown has none, so no lengths are needed.
-        let was_clean = matches!(names.stat(&dir.join(CleanShutdown::FILE_NAME)), Ok(Some(_)));
+        let was_clean = is_closed_store(&*backend, dir);
         let entries = if was_clean { names.list_names(dir) } else { names.list(dir) }.unwrap_or_default();
 
         let empty = entries.iter().filter(|entry| entry.len == 0);

@@ -66,12 +66,12 @@ fn count(topics: u32, partitions: u32) -> Counts {
 #[test]
 fn the_calls_of_a_short_program_do_not_grow_with_the_topics() {
     let expected = [
-        ("open", 75, 2),
-        ("first append", 34, 1),
-        ("close", 30, 8),
+        ("open", 98, 0),
+        ("first append", 31, 1),
+        ("close", 21, 1),
         ("first read", 31, 0),
-        ("close without a change", 13, 2),
-        ("new topic", 37, 7),
+        ("close without a change", 7, 0),
+        ("new topic", 42, 9),
     ];
 
     assert_eq!(count(70, 1), expected);
@@ -87,9 +87,7 @@ fn the_calls_of_a_short_program_do_not_grow_with_the_partitions() {
 fn an_unused_topic_of_a_small_store_costs_no_sync() {
     let syncs = |topics| Vec::from_iter(count(topics, 1).into_iter().map(|(.., syncs)| syncs));
 
-    assert_eq!(syncs(10), [2, 1, 7, 0, 2, 8]);
-    // The close replaces a larger manifest instead of appending to it.
-    assert_eq!(syncs(60), [2, 1, 8, 0, 2, 8]);
+    assert_eq!([syncs(10), syncs(60)], [[0, 1, 1, 0, 0, 9]; 2]);
 }
 
 #[test]

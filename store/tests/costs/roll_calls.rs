@@ -26,7 +26,7 @@ pub(crate) const ROWS: &[Row<Writers>] = &[
         .after(Writers::start_log_segment)
         .pinned(&[(Calls, 7), (Syncs, 1)]),
     Row::new("roll of a store's partition, with an append and its flush", Writers::roll_partition)
-        .pinned(&[(Calls, 35), (Syncs, 8)]),
+        .pinned(&[(Calls, 36), (Syncs, 8)]),
 ];
 
 pub(crate) struct Writers {

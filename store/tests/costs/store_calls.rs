@@ -21,17 +21,18 @@ pub(crate) const ROWS: &[Row<OpenStore>] = &[
     Row::new("search by time", OpenStore::search).first_linear_in(&[Segments]),
     Row::new("read-only get", OpenStore::get_read_only)
         .after(OpenStore::open_read_only)
-        .pinned(&[(Calls, 44)]),
+        .pinned(&[(Calls, 49)]),
     Row::new("read-only search by time", OpenStore::search_read_only)
         .after(OpenStore::open_read_only)
         .linear_in(&[Segments])
-        .pinned(&[(Calls, 102)]),
+        .pinned(&[(Calls, 107)]),
     Row::new("read-only poll", OpenStore::poll_read_only).after(OpenStore::open_read_only),
-    Row::new("durable append", OpenStore::append).pinned(&[(Calls, 6), (Syncs, 1), (Writebacks, 0)]),
+    // This commit also extends the journal with zeros, and updates its header.
+    Row::new("durable append", OpenStore::append).pinned(&[(Calls, 7), (Syncs, 1), (Writebacks, 0)]),
     Row::new("transaction", OpenStore::transact).pinned(&[(Calls, 7), (Syncs, 1), (Writebacks, 0)]),
     Row::new("flush to the segments", |open: &mut OpenStore| open.main.flush_to_segments().unwrap())
         .after(OpenStore::append),
-    Row::new("save of a position", OpenStore::save).pinned(&[(Calls, 6), (Syncs, 1), (Writebacks, 0)]),
+    Row::new("save of a position", OpenStore::save).pinned(&[(Calls, 7), (Syncs, 1), (Writebacks, 0)]),
     Row::new("concurrent saves of new names", OpenStore::save_new).sharing_syncs(15),
     Row::new("start of a consumer", |open: &mut OpenStore| {
         drop(open.store.consumer("c1", "main").open().unwrap())

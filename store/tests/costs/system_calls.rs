@@ -8,6 +8,7 @@ use std::process::Command;
 
 use kseg_format::Timestamp;
 use kseg_log::{Isolation, Log, NewRecord};
+use kseg_store::{Record, Store, TopicConfig};
 
 use crate::skip::skip;
 
@@ -135,6 +136,50 @@ fn a_log_that_is_only_read_takes_no_sync() {
 
     if let Some(runs) = runs {
         shortest(runs).assert_within(1, 0, 75);
+    }
+}
+
+/// The numbers of topics and of the partitions of each, in stores whose short runs must have the same limits.
+const SHAPES: [(usize, u32); 4] = [(1, 1), (60, 1), (200, 1), (1, 200)];
+
+fn append_to_store(path: &Path) {
+    let store = Store::open(path).unwrap();
+    let partition = store.topic("t0").unwrap().partition(0).unwrap();
+    partition.append(Record::new(VALUE)).unwrap().wait().unwrap();
+    store.close().unwrap();
+}
+
+fn read_from_store(path: &Path) {
+    let store = Store::open(path).unwrap();
+    let partition = store.topic("t0").unwrap().partition(0).unwrap();
+    assert!(partition.get(0).unwrap().is_some());
+    store.close().unwrap();
+}
+
+#[test]
+fn a_short_run_of_any_store_stays_within_its_budget() {
+    const RUNS: usize = 3;
+
+    let runs = trace(|folder| {
+        for (topics, partitions) in SHAPES {
+            let path = folder.join(format!("store-{topics}x{partitions}"));
+            let store = Store::open(&path).unwrap();
+            for topic in 0..topics {
+                let topic = store.topic_with(&format!("t{topic}"), TopicConfig::new().partitions(partitions));
+                drop(topic.unwrap().append(Record::new(VALUE)).unwrap());
+            }
+            store.close().unwrap();
+
+            (0..4).for_each(|_| append_to_store(&path));
+            (0..RUNS).for_each(|_| counted(|| append_to_store(&path)));
+            (0..RUNS).for_each(|_| counted(|| read_from_store(&path)));
+        }
+    });
+
+    let Some(mut runs) = runs.map(Vec::into_iter) else { return };
+    for _ in SHAPES {
+        shortest(runs.by_ref().take(RUNS).collect()).assert_within(1, 2, 420);
+        shortest(runs.by_ref().take(RUNS).collect()).assert_within(1, 0, 400);
     }
 }
 

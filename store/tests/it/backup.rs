@@ -130,7 +130,10 @@ fn backup_holds_records_settings_and_positions_with_every_backend() {
 
         let backend = real_files::backend();
         assert!(contents(&open_clean(&backend, &target)) == contents(&store), "{spec}");
-        let files = files(&*backend, &target);
+        let mut files = files(&*backend, &target);
+        let journal =
+            ["kseg-journal.0", "kseg-journal.1"].map(|name| files.remove(&target.join(name)).unwrap());
+        assert_eq!(journal.map(|file| file.len()), [4096; 2], "the journal has only its headers");
         let size: usize = files.values().map(Vec::len).sum();
         assert!((size as u64) < report.total_bytes + 16_000, "{size} bytes for {report:?}");
         for path in files.keys() {

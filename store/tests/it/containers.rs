@@ -105,7 +105,7 @@ fn only_a_segment_that_gets_an_append_is_copied_from_an_image() {
     assert_eq!(container.copied_segments(), 0);
 
     // The next open runs recovery.
-    fs::remove_file(container.path("merged/store/.kafka_cleanshutdown")).unwrap();
+    crate::shutdown::forget_close(&kseg_io_backends::StdBackend::new(), container.path("merged/store"));
     let store = container.open();
     append(&partition(&store, "old"), 0);
     store.close().unwrap();

@@ -490,14 +490,17 @@ fn records_that_wait_in_the_journal_are_read_and_deleted_on_a_full_disk() {
         let store = disk.open(real_backend());
         let partitions = store.topic("t").unwrap().partitions();
         assert_eq!(Vec::from_iter(partitions.iter().map(|one| offsets(one).len())), [8, 4, 4]);
-        assert!(disk.path("store/kseg-journal.0").exists() && put(&partitions[1], 10).is_err());
+        let journal_len = || {
+            ["0", "1"].map(|file| disk.path(&format!("store/kseg-journal.{file}")).metadata().unwrap().len())
+        };
+        assert!(journal_len() != [4096; 2] && put(&partitions[1], 10).is_err());
         partitions[1].save_position("c", 4).unwrap();
         partitions[0].delete_before(7).unwrap();
         assert_eq!(offsets(&partitions[0]), [7]);
         store.run_maintenance().unwrap();
         assert_eq!(put(&partitions[1], 10).unwrap(), 4);
         store.close().unwrap();
-        assert!(!disk.path("store/kseg-journal.0").exists());
+        assert_eq!(journal_len(), [4096; 2]);
     }
 }
 

@@ -4,6 +4,7 @@ mod atomic;
 mod deletions;
 mod dir;
 mod dir_crashes;
+mod kept;
 mod store;
 mod store_crashes;
 mod tails;
@@ -15,6 +16,12 @@ use kseg_io_backends::{Backend, Kind, Loss};
 const ROOT: &str = "/data";
 /// A journal size at which each of the two files holds three small frames.
 const SMALL: u64 = 32 << 10;
+
+/// Returns whether the journal's files have more than their headers.
+fn has_frames(disk: &dyn Backend) -> bool {
+    let names = disk.names().list(ROOT.as_ref()).unwrap();
+    names.iter().any(|entry| entry.name.to_string_lossy().starts_with("kseg-journal.") && entry.len > 4096)
+}
 
 fn has_journal(disk: &dyn Backend) -> bool {
     let names = disk.names().list(ROOT.as_ref()).unwrap();

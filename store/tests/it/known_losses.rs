@@ -145,7 +145,7 @@ fn a_last_frame_that_is_damaged_just_before_its_replay_is_refused() {
         let disk = crashed(Loss::Nothing, 100);
         let below = disk.clone();
         let damaging = Faulty::with_rule(disk, move |call, path, _| {
-            if call == Call::Remove && path.ends_with(".kafka_cleanshutdown") {
+            if call == Call::Replace && path.ends_with("kseg-manifest") {
                 change(&*below, JOURNAL[0], flip_last_record);
             }
             None
@@ -157,7 +157,7 @@ fn a_last_frame_that_is_damaged_just_before_its_replay_is_refused() {
 }
 
 #[test]
-fn a_seal_whose_sync_has_failed_is_written_again() {
+fn a_failed_sync_of_an_earlier_run_hides_no_lost_journal() {
     with_fixed_schedule(|| {
         let closed = Arc::new(PowerLoss::new());
         let store = open(closed.clone());
@@ -167,7 +167,11 @@ fn a_seal_whose_sync_has_failed_is_written_again() {
         for nth in 1.. {
             let disk = Arc::new(closed.after(Loss::Nothing));
             disk.fail_sync(nth);
-            drop(builder(disk.clone()).open("/data").map(|store| store.close()));
+            drop(
+                builder(disk.clone())
+                    .open("/data")
+                    .map(|store| (store.topic("new").map(drop), store.close())),
+            );
             if disk.will_fail_sync() {
                 break;
             }
@@ -231,10 +235,10 @@ fn a_torn_write_is_no_error_if_a_full_disk_postpones_its_truncation() {
 }
 
 #[test]
-fn a_lost_journal_is_refused_also_without_the_manifest_or_the_seal() {
+fn a_lost_journal_is_refused_also_without_the_manifest() {
     with_fixed_schedule(|| {
         for loss in [Loss::Nothing, Loss::Everything] {
-            for others in [&[][..], &["kseg-manifest"], &["kseg-topics.changes"]] {
+            for others in [&[][..], &["kseg-manifest"]] {
                 let disk = crashed(loss, 100);
                 remove(&*disk, &JOURNAL);
                 remove(&*disk, others);
@@ -263,14 +267,12 @@ fn a_lost_journal_is_refused_after_a_checkpoint_and_a_power_loss() {
 }
 
 #[test]
-fn a_crashed_store_with_its_journal_needs_neither_manifest_nor_seal() {
+fn a_crashed_store_with_its_journal_needs_no_manifest() {
     with_fixed_schedule(|| {
-        for name in ["kseg-manifest", "kseg-topics.changes"] {
-            let disk = crashed(Loss::Everything, 100);
-            remove(&*disk, &[name]);
+        let disk = crashed(Loss::Everything, 100);
+        remove(&*disk, &["kseg-manifest"]);
 
-            assert_eq!(offsets(&events(&open(disk))), Vec::from_iter(0..10));
-        }
+        assert_eq!(offsets(&events(&open(disk))), Vec::from_iter(0..10));
     });
 }
 

@@ -119,7 +119,11 @@ fn background_errors_reach_the_caller() {
     simulated(|| {
         let expiring = TopicConfig::new().retention_bytes(0).set("file.delete.delay.ms", 0);
         for (fault, config, expected) in [
-            (Fault::on_any().under("/data/replication-offset-checkpoint"), TopicConfig::new(), "checkpoint"),
+            (
+                Fault::on_any().under("/data/recovery-point-offset-checkpoint"),
+                TopicConfig::new(),
+                "checkpoint",
+            ),
             (Fault::on(Call::Write).role("cleaned"), TopicConfig::new().compacted(true), ".cleaned"),
             (Fault::on(Call::Remove).role("deleted"), expiring, ".deleted"),
         ] {
@@ -141,7 +145,7 @@ fn close_returns_background_and_shutdown_errors() {
         let faulty = Arc::new(Faulty::new(memory()));
         let builder = Store::builder().custom_backend(faulty.clone());
         let store = builder.maintenance_interval(Duration::from_millis(2)).open("/data").unwrap();
-        faulty.inject(Fault::on_any().under("/data/replication-offset-checkpoint").error(ENOSPC));
+        faulty.inject(Fault::on_any().under("/data/recovery-point-offset-checkpoint").error(ENOSPC));
         let partition = first(&store, "t", TopicConfig::new().durability(Durability::Buffered));
         append(&partition, 0);
         eventually(|| faulty.fired() == 1);
@@ -149,7 +153,10 @@ fn close_returns_background_and_shutdown_errors() {
         // Maintenance may have synced the first record.
         drop(partition.append(kseg_store::Record::new("unsynced")));
         let message = store.close().unwrap_err().to_string();
-        assert!(message.contains("replication-offset-checkpoint") && message.contains("0.log"), "{message}");
+        assert!(
+            message.contains("recovery-point-offset-checkpoint") && message.contains("0.log"),
+            "{message}"
+        );
         assert_eq!(store.close().unwrap_err().to_string(), message);
     });
 }
@@ -217,7 +224,7 @@ fn old_damage_does_not_truncate_later_records_after_a_crash() {
     // The first record, and the base offset of its batch.
     for at in [65, 5] {
         let (dir, file) = corrupt_store("t-0", at);
-        fs::remove_file(dir.path().join(".kafka_cleanshutdown")).unwrap();
+        crate::shutdown::forget_close(&kseg_io_backends::StdBackend::new(), &dir);
         let before = fs::read(&file).unwrap();
         for _ in 0..2 {
             let error = format!("{:?}", real_store::open(&dir).unwrap_err());

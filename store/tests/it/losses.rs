@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Batches, crc32c_append};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_log::config::{ConfigResolver, ConfigSources};
@@ -13,6 +12,7 @@ use kseg_store::{ErrorKind, Health, Record, Store, TopicConfig};
 
 use crate::read::{append, append_segments, open, small_segments};
 use crate::sample::some;
+use crate::shutdown::{ignore_manifest, remove_manifest, visit};
 use crate::topics::{builder, settle, with_fixed_schedule};
 
 const FIRST: &str = "/data/t-0/00000000000000000000.log";
@@ -21,8 +21,7 @@ const MANIFEST: &str = "/data/kseg-manifest";
 /// Leaves the store at `root` as an earlier release would, whose open has removed the indexes of lost segments.
 pub(crate) fn remove_evidence(disk: &dyn Backend, root: &str) {
     let (names, root) = (disk.names(), Path::new(root));
-    names.remove(&root.join("kseg-manifest")).unwrap();
-    remove_seal(disk, root);
+    remove_manifest(disk, root);
 
     for entry in names.list(&root.join("t-0")).unwrap_or_default() {
         let path = root.join("t-0").join(entry.name);
@@ -31,14 +30,6 @@ pub(crate) fn remove_evidence(disk: &dyn Backend, root: &str) {
         {
             names.remove(&path).unwrap();
         }
-    }
-}
-
-fn remove_seal(disk: &dyn Backend, root: &Path) {
-    let marker = root.join(CleanShutdown::FILE_NAME);
-    disk.names().remove(&root.join("kseg-topics.changes")).unwrap();
-    if disk.names().stat(&marker).unwrap().is_some() {
-        disk.names().write(&marker, &CleanShutdown::parse(&[]).to_bytes(), true).unwrap();
     }
 }
 
@@ -290,7 +281,8 @@ fn a_writer_that_ignores_the_manifest_causes_no_alarm() {
     with_fixed_schedule(|| {
         for closes in [true, false] {
             let mut disk = closed();
-            let stale = read(&disk, MANIFEST);
+            let stale = [MANIFEST, "/data/kseg-journal.0", "/data/kseg-journal.1"]
+                .map(|path| (path, read(&disk, path)));
             let store = reopen(&disk);
             store.topic_with("t", small_segments().compacted(true)).unwrap();
             store.delete_topic("other").and_then(|()| store.run_maintenance()).unwrap();
@@ -300,8 +292,10 @@ fn a_writer_that_ignores_the_manifest_causes_no_alarm() {
                 store.close().unwrap();
             }
             disk = Arc::new(disk.after(Loss::Nothing));
-            disk.names().write(MANIFEST.as_ref(), &stale, true).unwrap();
-            remove_seal(&*disk, "/data".as_ref());
+            ignore_manifest(&*disk, "/data");
+            for (path, bytes) in &stale {
+                disk.names().write(path.as_ref(), bytes, true).unwrap();
+            }
 
             let store = reopen(&disk);
             assert_eq!((offsets(&store), store.recovery().to_string()), (kept, String::new()));
@@ -335,7 +329,7 @@ fn trimming_and_truncating_cause_no_alarm() {
 fn a_newer_format_version_is_refused_without_a_change() {
     with_fixed_schedule(|| {
         let disk = killed();
-        let mut header = b"ksegmnfs\0\0\0\x05".to_vec();
+        let mut header = b"ksegmnfs\0\0\0\x06".to_vec();
         header.extend(crc32c_append(0, &header).to_be_bytes());
         disk.names().write(MANIFEST.as_ref(), &header, true).unwrap();
         let listing = || format!("{:?}", disk.names().list("/data".as_ref()));
@@ -347,7 +341,7 @@ fn a_newer_format_version_is_refused_without_a_change() {
             LogDir::open_replica("/data", LogDirOptions::new(disk.clone())).unwrap_err().to_string(),
             Repair::new(disk.clone()).plan("/data".as_ref()).unwrap_err().to_string(),
         ] {
-            assert!(error.contains("format version 5"), "{error}");
+            assert!(error.contains("format version 6"), "{error}");
         }
         assert_eq!(listing(), before);
     });
@@ -388,7 +382,7 @@ fn a_reported_loss_outlasts_another_writer() {
         let disk = closed();
         remove_first_segment(&disk, "/data");
         reopen(&disk).close().unwrap();
-        remove_seal(&*disk, "/data".as_ref());
+        ignore_manifest(&*disk, "/data");
 
         assert!(!is_healthy(&disk));
         assert_eq!(reopen(&disk).topic("t").unwrap_err().kind(), ErrorKind::Corrupt);
@@ -428,7 +422,7 @@ fn an_interrupted_retention_of_another_writer_is_not_a_loss() {
         let store = reopen(&disk);
         store.topic_with("t", small_segments().retention_bytes(1 << 30)).unwrap();
         let disk = Arc::new(disk.after(Loss::Nothing));
-        remove_seal(&*disk, "/data".as_ref());
+        visit(&*disk, "/data");
         disk.names().remove(FIRST.as_ref()).unwrap();
 
         assert_eq!(offsets(&reopen(&disk)), [1, 2, 3]);
@@ -484,29 +478,6 @@ fn lost_changes_of_topics_are_reported_and_restored() {
     let store = reopen(&disk);
     store.run_maintenance().unwrap();
     assert_eq!(offsets(&store), [0, 1, 2]);
-}
-
-#[test]
-fn an_earlier_release_may_undo_the_logged_changes_of_topics() {
-    let topics = "/data/kseg-topics.json";
-    for is_closed_first in [false, true] {
-        let disk = killed_with_logged_changes();
-        let older = read(&disk, topics);
-        if is_closed_first {
-            reopen(&disk).close().unwrap();
-        }
-
-        // That release closes the store. After our own close, it may also be killed.
-        let marker = Path::new("/data").join(CleanShutdown::FILE_NAME);
-        disk.names().replace(topics.as_ref(), &older).unwrap();
-        disk.names().write(&marker, &[], true).unwrap();
-        remove_seal(&*disk, "/data".as_ref());
-        if is_closed_first {
-            disk.names().remove(&marker).unwrap();
-        }
-
-        assert_eq!(reopen(&disk).topic("t").unwrap().kafka_config()["retention.ms"], "1000");
-    }
 }
 
 #[test]

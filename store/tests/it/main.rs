@@ -49,6 +49,7 @@ mod sample;
 mod scratch;
 #[cfg(target_os = "linux")]
 mod short_runs;
+mod shutdown;
 mod signals;
 mod skip;
 mod slow_readers;

@@ -278,7 +278,8 @@ fn changing_a_topic_costs_the_same_in_a_larger_store() {
             let calls = tallies.values().map(|tally| tally.calls).sum::<u64>();
             (calls, tallies.values().map(|tally| tally.bytes).sum::<u64>())
         });
-        assert_eq!(small, large);
+        // The sequence numbers of two logged changes have one more digit.
+        assert_eq!((small.0, small.1 + 2), large);
     });
 }
 

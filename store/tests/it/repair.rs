@@ -42,7 +42,8 @@ fn a_repaired_store_serves_the_undamaged_records() {
             *bytes.last_mut().unwrap() ^= 1;
             names.write(path, &bytes, true).unwrap();
         }
-        for path in removed.iter().map(String::as_str).chain(["/s/.kafka_cleanshutdown"]) {
+        crate::shutdown::forget_close(&*disk, "/s");
+        for path in &removed {
             assert!(names.remove(path.as_ref()).unwrap(), "{path}");
         }
 

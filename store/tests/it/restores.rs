@@ -322,7 +322,7 @@ fn a_state_that_was_closed_after_a_failed_call_replaces_a_later_one() {
             if !run_without_descriptors(&closed, nth, call) {
                 break;
             }
-            if closed.names().stat(Path::new("/data/.kafka_cleanshutdown")).unwrap().is_none() {
+            if !crate::shutdown::is_closed(&*closed, "/data") {
                 continue;
             }
 

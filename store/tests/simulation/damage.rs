@@ -6,7 +6,7 @@
 //! - A shortened, zeroed or removed segment: Its batches from there on, and those that the running process still appends to it.
 //! - A bit of the journal: The records, positions and deletions of its frame.
 //! - A shortened, zeroed or removed journal file: Its frames from there on, and the later commits of the running process.
-//! - Both journal files of a crashed store, alone or with the manifest or its seal: All frames.
+//! - Both journal files of a crashed store, alone or with the manifest: All frames.
 //! - Any other file: No record.
 //!
 //! A report may also name compacted offsets, and writes that a crash interrupted. A transaction must be whole unless its own records were
@@ -224,10 +224,10 @@ impl Run {
         }
     }
 
-    /// Removes both files of a crashed store's journal, and perhaps its manifest or its seal. `all` are the store's files.
+    /// Removes both files of a crashed store's journal, and perhaps its manifest. `all` are the store's files.
     fn remove_journal(&self, rng: &mut Rng, all: &[(PathBuf, u64)]) {
         let disk = self.disk();
-        let witness = rng.pick(&[None, None, Some("kseg-manifest"), Some("kseg-topics.changes")]);
+        let witness = rng.pick(&[None, None, Some("kseg-manifest")]);
         // A full disk can void the claim to the journal.
         let is_claimed = !self.host.get().circumstances.has_met_full_disk;
         let names = ["kseg-journal.0", "kseg-journal.1"].into_iter().chain(witness.filter(|_| is_claimed));

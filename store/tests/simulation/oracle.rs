@@ -60,7 +60,7 @@ pub(crate) struct Oracle {
     pub(crate) may_accept_losses: bool,
     /// The store's typed reports.
     pub(crate) losses: HashSet<Loss>,
-    /// Whether the manifest may lack records or its seal, because of a fault since the last clean shutdown without damage.
+    /// Whether the manifest may lack records, because of a fault since the last clean shutdown without damage.
     pub(crate) may_lack_claims: bool,
     /// Whether the model is that of a reader without reports.
     is_outside: bool,

@@ -4,10 +4,12 @@
 //! The store has used its journal, and the broker's directory gets journal and reserve files that it must ignore. One
 //! more topic comes from a store that was restored from an archive. Both stores and the broker have deleted records that
 //! are still in a segment.
+//!
+//! A third store is not copied. It becomes a second log directory of broker 1.
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kseg_store::{Codec, Partition, Record, Store, TopicConfig};
@@ -34,6 +36,9 @@ const CONTROL: &str = "control";
 /// A topic that broker 1 has before the move, with an entry in its log start offset checkpoint.
 const RESIDENT: &str = "resident";
 
+/// The topic of the store whose own directory the broker opens.
+const IN_PLACE: &str = "in-place";
+
 /// The contents that the cluster must serve for a topic.
 struct Snapshot {
     name: &'static str,
@@ -57,6 +62,9 @@ fn migrate() -> Result {
     let mut topics = write_store(&store, &leftovers)?;
     let [offloaded, restored] = ["offloaded", "restored"].map(|name| folder.path().join(name));
     topics.push(write_offloaded(&offloaded, &restored)?);
+    let in_place = folder.path().join(IN_PLACE);
+    topics.push(write_in_short_runs(&in_place, IN_PLACE)?);
+    topics.push(write_in_short_runs(&store, "short-runs")?);
 
     let [mut first, mut second] = Broker::pair(folder.path(), FREQUENT_CLEANUP)?;
     second.start()?;
@@ -75,23 +83,20 @@ fn migrate() -> Result {
     expect_refusal(&store, &log_dir, "a running broker")?;
     first.stop()?;
     let logged = first.log().len();
-    let [marker, journal] = [".kafka_cleanshutdown", "kseg-journal.0"].map(|name| store.join(name));
-    std::fs::write(&journal, "")?;
-    expect_refusal(&store, &log_dir, "a store that has a journal")?;
-    std::fs::remove_file(&journal)?;
-    let hidden = folder.path().join("marker");
-    std::fs::rename(&marker, &hidden)?;
-    expect_refusal(&store, &log_dir, "a store that was not closed")?;
-    std::fs::rename(&hidden, &marker)?;
+    let open = Store::open(&store)?;
+    expect_refusal(&store, &log_dir, "a store that is open")?;
+    open.close()?;
+    expect_refusal(&crashed_copy(&store, folder.path())?, &log_dir, "a store that was not closed")?;
     copy_partitions(&store, &log_dir)?;
     expect_refusal(&offloaded, &log_dir, "a partition with offloaded segments")?;
     copy_partitions(&restored, &log_dir)?;
     let names = copy_leftovers(&leftovers, &log_dir)?;
     let saved = log_dir.join("partitioned-0/00000000000000000000.journal-00000000.cut");
     std::fs::write(saved, "records that a replay saved")?;
+    add_log_dir(&first, &in_place)?;
     first.start()?;
     wait_for_retention(client)?;
-    check_clean_load(&first.log()[logged..])?;
+    check_clean_load(&without_expected_recovery(&first.log()[logged..]))?;
     let lasting = || topics.iter().filter(|topic| topic.name != CONTROL);
     lasting().try_for_each(|topic| compare_records(client, topic))?;
     replicate(client, &topics, &folder.path().join("replicas.json"))?;
@@ -183,6 +188,70 @@ fn write_store(path: &Path, leftovers: &Path) -> Result<Vec<Snapshot>> {
     copy_leftovers(path, leftovers)?;
     store.close()?;
     Ok(snapshots)
+}
+
+/// Adds a topic with three segments, whose last records come from runs that leave its indexes and the recovery points behind.
+fn write_in_short_runs(path: &Path, name: &'static str) -> Result<Snapshot> {
+    let config = TopicConfig::new().set("segment.ms", "86400000").set("index.interval.bytes", "100");
+    let append = |partition: &Partition, age: Duration| {
+        let record = Record::new(vec![b'x'; 200]).timestamp(SystemTime::now() - age);
+        partition.append(record)?.wait()
+    };
+
+    let store = Store::open(path)?;
+    let partition = store.topic_with(name, config)?.partition(0)?;
+    for days in [30, 30, 20, 10] {
+        append(&partition, days * DAY)?;
+    }
+    partition.delete_before(1)?;
+    store.close()?;
+
+    for run in 1..=3 {
+        let store = Store::open(path)?;
+        append(&store.topic(name)?.partition(0)?, 10 * DAY - run * DAY / 10)?;
+        store.close()?;
+    }
+
+    let store = Store::open(path)?;
+    let topic = store.topic(name)?;
+    let (config, records) = (topic.kafka_config(), vec![read(&topic.partition(0)?)?]);
+    store.close()?;
+    Ok(Snapshot { name, config, starts: vec![1], records, routes: Vec::new() })
+}
+
+/// Returns a copy of `store` in `folder`, as a kill after one more append would leave it.
+fn crashed_copy(store: &Path, folder: &Path) -> Result<PathBuf> {
+    let [running, crashed] = ["running", "crashed"].map(|name| folder.join(name));
+    shell::output(shell::command("cp").arg("-a").args([store, &running]))?;
+
+    let open = Store::open(&running)?;
+    open.topic("defaults")?.append(Record::new("last"))?.wait()?;
+    shell::output(shell::command("cp").arg("-a").args([&running, &crashed]))?;
+    open.close()?;
+    Ok(crashed)
+}
+
+/// Makes `store` a log directory of a stopped `broker`. It replaces the broker's empty partition of [`IN_PLACE`], and takes its id.
+fn add_log_dir(broker: &Broker, store: &Path) -> Result {
+    let data = broker.folder.join("data");
+    let metadata = format!("{IN_PLACE}-0/partition.metadata");
+    std::fs::copy(data.join(&metadata), store.join(&metadata))?;
+    std::fs::remove_dir_all(data.join(format!("{IN_PLACE}-0")))?;
+
+    let identity = shell::text(&data.join("meta.properties"))?;
+    let lines = identity.split_inclusive('\n').filter(|line| !line.starts_with("directory.id"));
+    std::fs::write(store.join("meta.properties"), String::from_iter(lines))?;
+
+    let path = broker.folder.join("server.properties");
+    let properties = format!("{}\nlog.dirs={},{}\n", shell::text(&path)?, data.display(), store.display());
+    Ok(std::fs::write(path, properties)?)
+}
+
+/// Leaves out the broker's lines about the indexes that the guide omits, and about the store that has no clean shutdown marker.
+fn without_expected_recovery(log: &str) -> String {
+    let is_expected =
+        |line: &str| line.contains("Could not find offset index file") || line.contains(IN_PLACE);
+    log.split_inclusive('\n').filter(|line| !is_expected(line)).collect()
 }
 
 /// Archives a store, and restores it twice: without its older segments to `offloaded`, and whole to `restored`.
@@ -289,6 +358,9 @@ fn run_copy_script(store: &Path, log_dir: &Path) -> Result<String> {
         guide.split("```").filter_map(|block| block.strip_prefix("sh")).find(|s| s.contains("LOG_DIR"));
     let mut sh = shell::command("sh");
     sh.args(["-ec", script.ok_or(format!("{GUIDE} has no copy script"))?]);
+    let kseg = super::dump::build_kseg()?;
+    let tools = kseg.parent().ok_or("the tool has no folder")?;
+    sh.env("PATH", format!("{}:{}", tools.display(), std::env::var("PATH")?));
     sh.env("STORE", store).env("LOG_DIR", log_dir);
     Ok(shell::output(&mut sh)?)
 }
@@ -334,6 +406,24 @@ fn compare_records(client: &mut Oracle, topic: &Snapshot) -> Result {
         let fetched = fetched.as_array().into_iter().flatten().map(fields).collect();
         if let Some(difference) = difference(&json!(expected), &fetched) {
             return Err(format!("{}-{n}: {difference}", topic.name).into());
+        }
+        compare_searches(client, topic, n)?;
+    }
+    Ok(())
+}
+
+/// Searches a partition for each timestamp that it has.
+fn compare_searches(client: &mut Oracle, topic: &Snapshot, partition: usize) -> Result {
+    for same_time in topic.records[partition].chunk_by(|a, b| a[1] == b[1]) {
+        let (offset, time) = (&same_time[0][0], &same_time[0][1]);
+        let search = json!({"op": "offset", "topic": topic.name, "partition": partition, "timestamp": time});
+
+        let found = &request(client, search)?["offset"];
+        if found != offset {
+            let name = topic.name;
+            return Err(
+                format!("{name}-{partition}: expected {offset} at the time {time}, found {found}").into()
+            );
         }
     }
     Ok(())

@@ -161,8 +161,8 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "free-before-sync",
         file: "journal/src/journal.rs",
-        find: "sync()?;\n        let started",
-        replace: "if $ON { file.start(generation, extent).map_err(Error::from)?; } $OLD",
+        find: "sync()?;\n        Ok(self.restart_other(len)?)",
+        replace: "if $ON { self.restart_other(len)?; } $OLD",
         model: "a_checkpoint_frees_only_synced_entries",
     },
     Fault {

@@ -68,6 +68,21 @@ impl Drop for MemoryClaim {
 type Nodes = BTreeMap<OsString, Node>;
 
 impl Tree {
+    /// Gives an existing `path` the times of `other`.
+    pub(super) fn copy_times(&self, path: &Path, other: Stat) {
+        let times = Times { modified: other.modified, changed: other.changed.unwrap_or(other.modified) };
+        self.set_times(path, times).expect("the path exists");
+    }
+
+    fn set_times(&self, path: &Path, times: Times) -> Result<(), IoError> {
+        match self.nodes.lock().get_mut(normal(path).as_os_str()) {
+            Some(Node::File(file)) => file.contents.write().times = times,
+            Some(Node::Dir(dir)) => dir.times = times,
+            None => return Err(IoError::new("set time", path, io::ErrorKind::NotFound.into())),
+        }
+        Ok(())
+    }
+
     pub(super) fn new() -> Self {
         let root = (OsString::new(), Node::Dir(Dir::new()));
         Self { nodes: Mutex::new(BTreeMap::from([root])) }
@@ -349,13 +364,7 @@ impl Namespace for Tree {
     }
 
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError> {
-        let times = Times { modified: to, changed: now() };
-        match self.nodes.lock().get_mut(normal(path).as_os_str()) {
-            Some(Node::File(file)) => file.contents.write().times = times,
-            Some(Node::Dir(dir)) => dir.times = times,
-            None => return Err(IoError::new("set time", path, io::ErrorKind::NotFound.into())),
-        }
-        Ok(())
+        self.set_times(path, Times { modified: to, changed: now() })
     }
 }
 

@@ -12,13 +12,14 @@ use tracing::warn;
 
 use crate::error::Result;
 use crate::error::class::is_permission_denied;
+use crate::files::manifest::Condition;
 use crate::inspect::read_only::left_over::{LEFT_OVER, left_over_in};
 use crate::inspect::read_only::lone::parent_of;
 use crate::inspect::read_only::snapshot::{DirSnapshot, FolderState};
 use crate::kafka::dir::DirInner;
 use crate::kafka::dir::remove_in_place::move_partition_folder;
 use crate::kafka::topic_name::{DirKind, dir_name, parse_dir_name};
-use crate::own_files::{self, PENDING, Place, TOPIC_CHANGES};
+use crate::own_files::{self, PENDING, Place};
 use crate::runtime::random::unique;
 
 /// Returns the paths of everything that is left over in a data directory, in the order for [`set_aside`].
@@ -26,7 +27,7 @@ use crate::runtime::random::unique;
 /// # Errors
 /// Fails if a file cannot be read. A folder without permission is skipped, because opening its log reports that.
 pub fn left_over_in_dir(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<Vec<PathBuf>> {
-    let is_over_other_run = snapshot.has_file(TOPIC_CHANGES) && snapshot.may_be_copied();
+    let is_over_other_run = snapshot.stored.condition == Condition::Current && snapshot.may_be_copied();
 
     let mut paths = Vec::new();
     for folder in snapshot.folders()? {
@@ -55,7 +56,7 @@ pub fn left_over_in_dir(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result
     Ok(paths)
 }
 
-/// Sets aside what is left over in a directory that may be a copy. Call it before the marker is removed.
+/// Sets aside what is left over in a directory that may be a copy. Call it while the directory is still closed.
 pub(crate) fn set_aside_if_copied(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<Vec<PathBuf>> {
     if !snapshot.may_be_copied() {
         return Ok(Vec::new());

@@ -27,7 +27,7 @@ impl DirInner {
     ) -> Result<Arc<Log>> {
         let folder = self.folder(partition);
         let backend = &*self.options.backend;
-        let was_closed = self.clean && self.store.was_sealed;
+        let was_closed = self.clean && self.store.was_current;
         if was_closed {
             self.set_aside_left_over(partition, claim, &options)?;
         }
@@ -57,6 +57,10 @@ impl DirInner {
         self.recheck_claim(&log, claim, is_suspect).inspect_err(|_| log.abandon())?;
         let log = Arc::new(log);
         self.adopt_log(&log, claim, mode.on_gap)?;
+        self.store.journal.admit_kept(&log.inner);
+        if !log.load_report().has_no_changes() {
+            self.shared.begin_changes().inspect_err(|_| log.abandon())?;
+        }
         Ok(log)
     }
 

@@ -3,13 +3,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Backend, Kind};
+use kseg_journal::Journal;
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use crate::embedded::dir_shared::resume::ClosedLog;
 use crate::embedded::journal::claim::After;
 use crate::error::{Error, Result};
+use crate::files::legacy;
 use crate::files::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
 use crate::files::parked;
 use crate::inspect::read_only::journal::PendingFile;
@@ -24,12 +27,20 @@ use crate::own_files::{MANIFEST, OLD_RESUME_POINTS};
 
 impl LogDir {
     /// See [`forget_journal`](crate::embedded::store_api::forget_journal).
-    pub(crate) fn withdraw_journal_claim(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
+    pub(crate) fn forget_journal(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
         let stored = DirSnapshot::read(&**backend, root)?.stored;
-        if stored.manifest.journal.is_none() {
-            return Ok(());
+        // The files show that no journal is lost if the manifest is.
+        let needs_files = stored.manifest.is_store && kseg_journal::exists(&**backend, root)?;
+
+        if stored.manifest.journal.is_some() {
+            ManifestWriter::new(backend.clone(), root, stored, false).withdraw(Change::Journal(None))?;
         }
-        ManifestWriter::new(backend.clone(), root, stored, false).withdraw(Change::Journal(None))
+        kseg_journal::remove(&**backend, root)?;
+
+        if needs_files {
+            Journal::create(backend.clone(), root, 0)?;
+        }
+        Ok(())
     }
 }
 
@@ -61,74 +72,134 @@ impl DirInner {
     /// Returns the loss of the store's journal, which can affect any partition.
     pub(crate) fn journal_loss(&self) -> Result<Option<Loss>> {
         let backend = &*self.options.backend;
+        if self.store.has_spent_journal {
+            return Ok(None);
+        }
         if self.store.may_have_had_journal {
             return losses::of_unclaimed_journal(backend, &self.path);
         }
         self.shared.store.manifest.read(|manifest| losses::of_journal(backend, &self.path, manifest))
     }
 
-    /// Stores and seals the manifest. Call it before the clean shutdown marker is removed, and then sync the directory.
+    /// Marks a store as open, and brings its manifest up to date. Call it before any other file changes.
+    ///
+    /// This takes no sync if the files are as a close has left them. The [first change](crate::kafka::dir_shared::DirShared::begin_changes) then does.
     pub(crate) fn begin_manifest(&self) -> Result<()> {
-        let backend = &*self.options.backend;
+        let names = self.options.backend.names();
         let manifest = &self.shared.store.manifest;
-        let has_old_points = self.shared.store.resume.load(backend.names(), &self.path, manifest)?;
+        manifest.reopen()?;
+
+        let old_points = legacy::read_resume_file(names, &self.path)?;
+        let has_old_points = old_points.is_some();
+        manifest.record(old_points.map(Change::ResumePoints));
+        self.shared.store.resume.load(manifest);
+
         if let Some(warning) = self.manifest_warning() {
             self.warn(warning);
         }
 
         let mut config = self.config.lock();
         if manifest.is_store() {
-            // Another writer, or an interrupted call, may have created, changed or deleted topics.
-            let mut names: Vec<_> = config.topics.0.keys().cloned().collect();
-            manifest.read(|manifest| {
-                let unknown =
-                    manifest.topics.iter().filter(|(_, claim)| matches!(claim, TopicClaim::Unknown(_)));
-                names.extend(unknown.map(|(name, _)| name.clone()));
-            });
-            self.claim_topics(&config, &names);
-
-            // The replay of a repair needs the offsets that a lost journal had.
-            if self.journal_loss()?.is_none() && !kseg_journal::exists(backend, &self.path)? {
-                manifest.record([Change::Journal(None)]);
-            }
-        }
-        if self.store.was_sealed && !has_old_points {
-            manifest.sync_if_space()?;
-        } else if manifest.is_store() || has_old_points {
-            // The new seal must not make the old claims valid again.
-            manifest.sync_before_removal()?;
-        }
-        if has_old_points {
-            backend.names().remove(&self.path.join(OLD_RESUME_POINTS))?;
-            backend.names().sync_dir(&self.path)?;
+            self.renew_claims(&config)?;
         }
 
-        config.change_log.is_opening = true;
-        let sealed = self.seal_manifest(&mut config);
-        config.change_log.is_opening = false;
-        sealed
-    }
-
-    /// Stores the seal of an open store, unless it is there already.
-    pub(crate) fn seal_manifest(&self, config: &mut ConfigResolver) -> Result<()> {
-        let backend = &*self.options.backend;
-        let manifest = &self.shared.store.manifest;
-        if !manifest.is_store() || config.change_log.is_sealed() {
+        let has_sequence = config.change_log.manifest_sequence.is_some();
+        let is_intact = self.store.was_undisturbed && self.damaged_checkpoints.is_empty() && has_sequence;
+        if is_intact && manifest.has_only_grown() && self.stores_watermarks() == self.store.wants_watermarks {
             return Ok(());
         }
 
-        // A store creates each topic before its logs. Other writers can have logs without any topic.
-        if !config.change_log.has_topics_file()
-            && (self.shared.settings.recovery_mode().role != Mode::Store || self.has_folders()?)
-        {
-            config.change_log.create_topics_file(backend, &self.path, &config.topics)?;
+        if self.store.was_current && !has_old_points {
+            manifest.sync_reopening()?;
+        } else if manifest.is_store() || has_old_points {
+            // The old claims must not apply again once the signs of a visit are gone.
+            manifest.sync_before_removal()?;
+        }
+        if has_old_points {
+            names.remove(&self.path.join(OLD_RESUME_POINTS))?;
+            names.sync_dir(&self.path)?;
         }
 
-        match manifest.seal() {
-            Some(sequence) => config.change_log.seal(backend, &self.path, sequence),
-            // Any later sync can store the manifest, before a checkpoint seals it.
-            None => config.change_log.ensure_exists(backend, &self.path),
+        if manifest.is_store() {
+            self.store_sequence(&mut config)?;
+            self.remove_watermarks()?;
         }
+        Ok(())
+    }
+
+    /// Records what another writer, or an interrupted call, may have changed.
+    fn renew_claims(&self, config: &ConfigResolver) -> Result<()> {
+        let manifest = &self.shared.store.manifest;
+        let mut names: Vec<_> = config.topics.0.keys().cloned().collect();
+        manifest.read(|manifest| {
+            let unknown = manifest.topics.iter().filter(|(_, claim)| matches!(claim, TopicClaim::Unknown(_)));
+            names.extend(unknown.map(|(name, _)| name.clone()));
+        });
+        self.claim_topics(config, &names);
+
+        // The replay of a repair needs the offsets that a lost journal had.
+        if !self.store.had_journal && self.journal_loss()?.is_none() {
+            manifest.record([Change::Journal(None)]);
+        }
+
+        let identity = (!self.store.was_live_copy).then_some(Change::Identity(self.store.identity));
+        let watermarks = self.store.wants_watermarks.then_some(Change::Watermarks(true));
+        manifest.record([Change::Visitor(None)].into_iter().chain(identity).chain(watermarks));
+        Ok(())
+    }
+
+    /// Writes the manifest's sequence number to `kseg-topics.json`, so that no earlier manifest passes for the current one.
+    fn store_sequence(&self, config: &mut ConfigResolver) -> Result<()> {
+        /// Below this free space, a full disk needs its reserve more than a new number.
+        const SPACE_MIN: u64 = 1 << 20;
+
+        let backend = &*self.options.backend;
+        let is_full = || backend.names().available_space(&self.path).is_some_and(|free| free < SPACE_MIN);
+        let is_postponed = match config.change_log.has_topics_file() {
+            true => config.change_log.manifest_sequence.is_some() && is_full(),
+            // A store creates each topic before its logs. Other writers can have logs without any topic.
+            false => self.shared.settings.recovery_mode().role == Mode::Store && !self.has_folders()?,
+        };
+
+        self.note_sequence(config);
+        if is_postponed {
+            return Ok(());
+        }
+
+        let ConfigResolver { topics, change_log, saved, .. } = config;
+        change_log.rewrite_if_space(backend, &self.path, topics, saved)
+    }
+
+    /// Passes the manifest's sequence number to the next write of topics.
+    fn note_sequence(&self, config: &mut ConfigResolver) {
+        let sequence = &mut config.change_log.manifest_sequence;
+        *sequence = self.shared.store.manifest.durable_sequence().max(*sequence);
+    }
+
+    /// Removes the checkpoint of high watermarks unless the logs need it, so that a new one shows a broker's visit.
+    fn remove_watermarks(&self) -> Result<()> {
+        if self.store.wants_watermarks {
+            return Ok(());
+        }
+
+        // A killed process may have removed the file without a sync.
+        let names = self.options.backend.names();
+        if names.remove(&self.path.join(HIGH_WATERMARKS))? || self.stores_watermarks() {
+            names.sync_dir(&self.path)?;
+        }
+        self.shared.store.manifest.record([Change::Watermarks(false)]);
+        Ok(())
+    }
+
+    /// See [`StoreDir::note_identity`](crate::embedded::store_api::StoreDir::note_identity).
+    pub(crate) fn note_identity(&self) -> Result<()> {
+        if !self.store.was_live_copy {
+            return Ok(());
+        }
+
+        let manifest = &self.shared.store.manifest;
+        manifest.record([Change::Identity(self.store.identity)]);
+        manifest.sync_if_space()
     }
 
     fn has_folders(&self) -> Result<bool> {
@@ -139,18 +210,14 @@ impl DirInner {
     /// Durably withdraws the claim to a topic's entry before that entry changes.
     pub(crate) fn withdraw_topic(&self, config: &mut ConfigResolver, name: &str) -> Result<()> {
         let manifest = &self.shared.store.manifest;
-        let Some(id) = manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id)) else {
-            return Ok(());
-        };
-        manifest.withdraw(Change::Topic(name.to_owned(), TopicClaim::Unknown(id)))?;
+        match manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id)) {
+            Some(id) => manifest.withdraw(Change::Topic(name.to_owned(), TopicClaim::Unknown(id)))?,
+            None => self.shared.begin_changes()?,
+        }
 
-        self.advance_seal(config)
-    }
-
-    /// Seals the latest changes, so that an older or damaged manifest cannot bring back the claims that they have withdrawn.
-    pub(crate) fn advance_seal(&self, config: &mut ConfigResolver) -> Result<()> {
-        let Some(sequence) = self.shared.store.manifest.seal() else { return Ok(()) };
-        config.change_log.seal(&*self.options.backend, &self.path, sequence)
+        // An older or damaged manifest must not bring back the claim.
+        self.note_sequence(config);
+        Ok(())
     }
 
     /// Claims the durable entries of the named topics, and records the deletion of the topics that they replace.
@@ -162,7 +229,8 @@ impl DirInner {
             return;
         }
 
-        manifest.record([Change::OutdatedTopics(config.change_log.outdated_checksum())]);
+        let log = &config.change_log;
+        manifest.record([Change::OutdatedTopics(log.has_lines().then(|| log.checksum()))]);
         for name in names {
             let current = config.topics.0.get(name);
             let claimed = manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id));
@@ -185,7 +253,8 @@ impl DirInner {
         let id = self.config.lock().required_id(&partition.topic);
 
         let end = manifest.read(|manifest| manifest.known_end(partition));
-        let is_final = self.clean && self.store.was_sealed && !self.store.compared.lock().contains(partition);
+        let is_final =
+            self.clean && self.store.was_current && !self.store.compared.lock().contains(partition);
         for loss in losses::of_partition(backend, &self.path, partition, id, claim.as_ref(), is_final, end)? {
             match (&loss.kind, id) {
                 (LossKind::Pending, Some(id)) => parked::deliver(backend, &self.path, partition, id)?,
@@ -228,7 +297,6 @@ impl DirInner {
         drop(config);
 
         manifest.withdraw(Change::DeleteTopic(name.to_owned()))?;
-        self.advance_seal(&mut self.config.lock())?;
         for path in
             lost.iter().filter_map(|partition| Some(parked::path(&self.path, id?, partition.partition)))
         {
@@ -317,15 +385,20 @@ impl DirInner {
         Ok(())
     }
 
+    /// Records the current offsets of the open logs, without a sync.
+    pub(crate) fn catch_up_claims(&self) {
+        for (_, log) in self.open_logs() {
+            log.inner.recorder.catch_up(&log.inner);
+        }
+    }
+
     /// Records the current offsets of the open logs and of the journal, and syncs the manifest of a store.
     pub(crate) fn checkpoint_manifest(&self) -> Result<()> {
         if !self.shared.store.manifest.is_store() {
             return Ok(());
         }
 
-        for (_, log) in self.open_logs() {
-            log.inner.recorder.catch_up(&log.inner);
-        }
+        self.catch_up_claims();
         self.store.journal.claim_progress(After::Checkpoint);
         self.track_health(self.shared.store.manifest.move_losses_to_front())?;
         self.track_health(self.shared.store.manifest.sync_if_space())

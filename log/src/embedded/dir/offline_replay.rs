@@ -24,7 +24,7 @@ use crate::kafka::partition::Log;
 pub struct OfflineReplay(DirInner);
 
 impl OfflineReplay {
-    /// Reads the directory at `path`, and removes its clean shutdown marker.
+    /// Reads the directory at `path`, and removes the record of its clean shutdown.
     pub fn open(
         backend: Arc<dyn Backend>,
         path: &Path,
@@ -34,12 +34,14 @@ impl OfflineReplay {
         let mut options = LogDirOptions { sources: sources.clone(), ..LogDirOptions::new(backend) };
         let mut opening = Opening::new(Mode::Replica, &mut options);
         opening.recovery.on_gap = on_gap;
+        opening.starts_watermarks = false;
         opening.visits_standalone_logs = true;
         let LockedDir(mut dir) =
             LogDir::prepare_with(path, options, opening, |_, _| Ok(Box::new(HeldByCaller)))?;
         let is_broker_dir = dir.config.lock().is_broker_dir();
         dir.is_broker_dir = is_broker_dir;
         dir.begin_manifest()?;
+        dir.shared.store.manifest.sync_reopening()?;
         // A repair may have moved batches, and checks all of them.
         dir.shared.store.resume.table.lock().clear();
         if dir.options.backend.names().remove(&path.join(CleanShutdown::FILE_NAME))? {

@@ -3,16 +3,17 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kseg_format::checkpoint::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::internal::DirAnchor;
-use kseg_io_backends::{Backend, Entry, Kind};
+use kseg_io_backends::{Backend, Kind};
 
 use super::DirStore;
 use super::repairer::Repairer;
 use super::replay::ReplayRepair;
 use super::resume::trusts_folders;
 use crate::embedded::dir_shared::SharedStore;
-use crate::embedded::dir_shared::resume::ResumePoints;
 use crate::embedded::journal::SharedJournal;
 use crate::error::Result;
 use crate::files::dir_lock;
@@ -20,6 +21,7 @@ use crate::files::manifest::{Condition, ManifestWriter, Stored};
 use crate::inspect::read_only::remains::Inspector;
 use crate::inspect::read_only::snapshot::{DirSnapshot, DirState};
 use crate::kafka::config::has_broker_files;
+use crate::kafka::dir::checkpoints::CheckpointedOffsets;
 use crate::kafka::dir::open::Opening;
 use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::dir_shared::DirShared;
@@ -54,6 +56,7 @@ impl LogDir {
         let mut options = LogDirOptions { protect_durable_records: true, sync_before_roll: true, ..options };
         let mut opening = Opening::new(Mode::Replica, &mut options);
         let has = |name| options.backend.names().stat(&path.join(name)).is_ok_and(|stat| stat.is_some());
+        opening.starts_watermarks = false;
         opening.visits_standalone_logs = !has(TOPICS) && !has(MANIFEST);
         // A standalone log has its own evidence, and would not update a manifest.
         opening.keeps_manifest = !has_standalone_log(&*options.backend, path)?;
@@ -81,13 +84,8 @@ fn has_standalone_log(backend: &dyn Backend, path: &Path) -> Result<bool> {
 
 /// The contents of the store's files in a directory that is being opened.
 pub(crate) struct StoreFiles {
-    stored: Stored,
-    /// Whether the directory has a clean shutdown marker.
-    has_marker: bool,
-    had_altered_topics: bool,
-    had_journal: bool,
-    may_have_had_journal: bool,
-    was_live_copy: bool,
+    snapshot: DirSnapshot,
+    wants_watermarks: bool,
     trusts_folders: bool,
 }
 
@@ -98,29 +96,40 @@ impl StoreFiles {
         mut snapshot: DirSnapshot,
         opening: Opening,
     ) -> Result<Self> {
-        let has_marker = snapshot.marker().is_some();
-        let is_only_copy = opening.recovery.role.is_only_copy();
         if snapshot.stored.manifest.is_store || (opening.keeps_manifest && !has_broker_files(backend, path)?)
         {
             snapshot = snapshot.assume_store(backend)?;
         }
 
-        let is_of_journal =
-            |entry: &Entry| kseg_journal::internal::FILE_NAMES.iter().any(|name| entry.name == *name);
+        let is_only_copy = opening.recovery.role.is_only_copy();
         Ok(StoreFiles {
-            had_journal: snapshot.entries()?.iter().any(is_of_journal),
-            has_marker,
-            may_have_had_journal: snapshot.may_have_had_journal,
-            had_altered_topics: snapshot.has_altered_topics(),
-            was_live_copy: snapshot.state() == DirState::CopyOfOpen,
-            trusts_folders: is_only_copy && has_marker && trusts_folders(&snapshot.stored),
-            stored: snapshot.stored,
+            wants_watermarks: !is_only_copy
+                && (opening.starts_watermarks || snapshot.has_file(HIGH_WATERMARKS)),
+            trusts_folders: is_only_copy && snapshot.is_closed() && trusts_folders(&snapshot.stored),
+            snapshot,
         })
+    }
+
+    /// Adds the ends of the claims to the `offsets` of Kafka's checkpoints, which a store lets lag or does not write.
+    pub(crate) fn complete(&self, offsets: &mut CheckpointedOffsets) {
+        let Stored { manifest, condition, .. } = &self.snapshot.stored;
+        let is_final = self.snapshot.is_closed() && *condition == Condition::Current;
+        let lacks_watermarks = !self.snapshot.has_file(HIGH_WATERMARKS);
+
+        for (partition, claim) in &manifest.partitions {
+            if is_final && claim.segments.is_some() && !manifest.unresolved.contains_key(partition) {
+                let point = offsets.recovery_points.entry(partition.clone()).or_default();
+                *point = claim.offsets.end.max(*point);
+            }
+            if lacks_watermarks {
+                offsets.high_watermarks.insert(partition.clone(), claim.offsets.end);
+            }
+        }
     }
 
     /// Returns the topic id of a partition whose folder need not be read.
     pub(crate) fn known_id(&self, partition: &TopicPartition) -> Option<Uuid> {
-        self.stored.manifest.claimed_id(partition).filter(|_| self.trusts_folders)
+        if self.trusts_folders { self.snapshot.stored.manifest.claimed_id(partition) } else { None }
     }
 
     /// Returns the store's state of the directory, and the state that its journal and logs share.
@@ -133,26 +142,28 @@ impl StoreFiles {
         settings: DirSettings,
         errors: &BackgroundErrors,
     ) -> (DirStore, Arc<DirShared>) {
-        let StoreFiles {
-            stored,
-            has_marker,
-            had_altered_topics,
-            had_journal,
-            may_have_had_journal,
-            was_live_copy,
-            trusts_folders,
-        } = self;
-        let was_sealed = stored.condition == Condition::Current;
-        let had_damaged_manifest = stored.condition.is_damaged() && stored.manifest.is_store;
+        let StoreFiles { snapshot, wants_watermarks, trusts_folders } = self;
+        let was_current = snapshot.stored.condition == Condition::Current;
+        let had_damaged_manifest = snapshot.manifest_damage().is_some();
+        let had_altered_topics = snapshot.has_altered_topics();
+        let had_journal = kseg_journal::internal::FILE_NAMES.iter().any(|name| snapshot.has_file(name));
+        let was_live_copy = snapshot.state() == DirState::CopyOfOpen;
+        let identity = snapshot.identity();
+        let has_usual_files = [RECOVERY_POINTS, LOG_STARTS].iter().all(|name| snapshot.has_file(name))
+            && !snapshot.has_file(CleanShutdown::FILE_NAME);
+        let was_undisturbed =
+            was_current && snapshot.has_spent_journal && has_usual_files && !snapshot.may_be_copied();
 
-        let manifest = ManifestWriter::new(options.backend.clone(), path, stored, has_marker);
+        let DirSnapshot { has_spent_journal, may_have_had_journal, .. } = snapshot;
+        let is_closed = snapshot.is_closed();
+        let manifest = ManifestWriter::new(options.backend.clone(), path, snapshot.into_stored(), is_closed);
         let manifest = Arc::new(if settings.mode == Mode::Unreplicated {
             manifest.with_spare_space()
         } else {
             manifest
         });
         let is_store = manifest.is_store();
-        let files = SharedStore { resume: ResumePoints::new(), manifest };
+        let files = SharedStore::new(manifest);
         let shared = Arc::new(DirShared::new(path, anchor, removals, inspector, settings, is_store, files));
 
         let journal = SharedJournal::new(
@@ -167,7 +178,11 @@ impl StoreFiles {
             had_altered_topics,
             had_journal,
             may_have_had_journal,
-            was_sealed,
+            was_current,
+            has_spent_journal,
+            was_undisturbed,
+            wants_watermarks,
+            identity,
             was_live_copy,
             trusts_folders,
             journal,

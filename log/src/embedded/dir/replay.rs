@@ -4,8 +4,8 @@
 //! - Entries are keyed by topic id and partition, so two topics never share an id. A replay can be repeated, and saves a
 //!   conflicting batch instead of overwriting records.
 //! - After a gap, entries wait in a pending file until the loss is accepted. Empty batches then cover the gap.
-//! - Opening a directory replays and removes the journal. A clean shutdown removes it too. Both keep it while its records do
-//!   not fit on the disk.
+//! - The journal stays while its records do not fit on the disk.
+//! - A closed store needs no replay, and continues its journal.
 //!
 //! A replay skips the chunks that a truncation has released. A partition's latest deletion waits with its batches if they go to a
 //! pending file.
@@ -177,6 +177,10 @@ impl DirInner {
 
     /// Returns whether the disk may be too full to pass the journal's records through pending files to their segments.
     pub(super) fn lacks_room_for_replay(&self) -> Result<bool> {
+        if self.store.has_spent_journal {
+            return Ok(false);
+        }
+
         let names = self.options.backend.names();
         let Some(free) = names.available_space(&self.path) else { return Ok(false) };
 
@@ -195,7 +199,7 @@ impl DirInner {
 
         let backend = &*self.options.backend;
         let accepts_damage = self.shared.settings.recovery_mode().on_gap == OnGap::Fill;
-        if accepts_damage || !self.store.had_journal {
+        if accepts_damage || !self.store.had_journal || self.store.has_spent_journal {
             return Ok(());
         }
         kseg_journal::replay(backend, &self.path, |event| self.check_frame(&event))
@@ -214,6 +218,13 @@ impl DirInner {
     /// Restores the records that exist only in the journal, and returns warnings. The logs that it opens stay open.
     pub(crate) fn replay_journal(&self, repair: Option<ReplayRepair<'_>>) -> Result<Vec<String>> {
         let backend = &*self.options.backend;
+        if self.store.has_spent_journal {
+            // The frames could undo the changes of a visitor.
+            let mark = self.shared.store.manifest.read(|manifest| manifest.journal);
+            let mark = if self.store.was_current { mark } else { None };
+            self.store.journal.resume_or_remove(mark, self.options.journal_bytes.unwrap_or(0))?;
+            return Ok(Vec::new());
+        }
         if !kseg_journal::exists(backend, &self.path)? && self.journal_loss()?.is_none() {
             return Ok(Vec::new());
         }

@@ -10,8 +10,8 @@
 //! When a store with more than 8 partitions shuts down, it saves the offsets of each partition, and a checksum of the
 //! file names and sizes in its folder. The next open leaves a partition closed in these cases:
 //!
-//! - The store has more than 64 partitions, the last shutdown was clean, the folder exists, and no broker, repair or earlier
-//!   release has opened the directory since. The folder is not read.
+//! - The store has more than 64 partitions, the last shutdown was clean, the folder exists, and no broker or repair
+//!   has opened the directory since. The folder is not read.
 //! - Otherwise, the names and sizes in its folder are unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,7 +119,7 @@ impl DirInner {
             if self.store.trusts_folders || partitions.len() <= LISTED_PARTITIONS { 1 } else { LIST_THREADS };
         for_each(threads, &partitions, |partition| {
             if let Some((listing, log)) = self.key(partition).and_then(|key| table.get(&key)?.closed)
-                && self.marks.lock().recovery_points.get(partition) == Some(&log.end)
+                && self.marks.lock().recovery_points.get(partition).is_some_and(|&point| point <= log.end)
                 && self.has_exact_claim(partition, &log)
                 && !self.logs.lock().contains_key(partition)
                 && (self.store.trusts_folders || self.listing(partition) == Some(listing))

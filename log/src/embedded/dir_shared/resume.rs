@@ -6,22 +6,16 @@
 //! Lock order: a log's writer lock, the table, the manifest.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut};
-use kseg_format::{Offset, Uuid, crc32c_append};
-use kseg_io_backends::Namespace;
+use bytes::{Buf, BufMut, Bytes};
+use kseg_format::{Offset, Uuid};
 use kseg_segment::internal::ResumePoint;
 
-use crate::error::Result;
-use crate::file_limits;
 use crate::files::manifest::{Change, ManifestWriter, PartitionClaim};
-use crate::own_files::OLD_RESUME_POINTS;
 
 use crate::sync::{AtomicU64, Mutex, Ordering};
 
-const MAGIC: &[u8; 12] = b"ksegrsme\0\0\0\x01";
 /// The longest time for which appended bytes wait for a resume point.
 const AGE_MAX_MS: u64 = 30_000;
 const HAS_POINT: u8 = 1;
@@ -108,23 +102,12 @@ impl ResumePoints {
         ResumePoints { table: Mutex::default(), backlog, limit, round, trigger: Mutex::default() }
     }
 
-    /// Reads the table. A damaged one counts as empty. Returns whether an earlier release has left its file in `dir`, which
-    /// is newer than the manifest's table.
-    pub(crate) fn load(&self, names: &dyn Namespace, dir: &Path, manifest: &ManifestWriter) -> Result<bool> {
-        let path = dir.join(OLD_RESUME_POINTS);
-        let old_file = names.stat(&path)?;
-        let table = match &old_file {
-            Some(stat) if stat.len > file_limits::OLD_RESUME_POINTS.size_max() => None,
-            Some(_) => file_limits::OLD_RESUME_POINTS.read(names, &path)?.as_deref().and_then(decode),
-            None => manifest.read(|manifest| decode(&manifest.resume_points)),
-        };
-
-        let table = table.unwrap_or_default();
-        if old_file.is_some() {
-            record(manifest, &table);
-        }
+    /// Reads the table from the manifest.
+    pub(crate) fn load(&self, manifest: &ManifestWriter) {
+        let table = manifest.read(|manifest| {
+            manifest.resume_points.iter().filter_map(|(key, row)| Some((*key, Entry::decode(row)?))).collect()
+        });
         *self.table.lock() = table;
-        Ok(old_file.is_some())
     }
 
     /// Adds `bytes` to the backlog. Returns the checkpoints to schedule, with their delays.
@@ -149,18 +132,23 @@ impl ResumePoints {
     }
 }
 
-/// Replaces the table in the manifest, without a sync.
+/// Records the rows of `table` that differ from the manifest's, without a sync.
 pub(crate) fn record(manifest: &ManifestWriter, table: &Table) {
-    manifest.record([Change::ResumePoints(encode(table).into())]);
+    let mut rows = manifest.read(|manifest| {
+        let removed = manifest.resume_points.keys().filter(|key| !table.contains_key(key));
+        Vec::from_iter(removed.map(|key| (*key, Bytes::new())))
+    });
+    rows.extend(table.iter().map(|(key, entry)| (*key, entry.encode())));
+
+    manifest.record(rows.into_iter().map(|(key, row)| Change::ResumePoint(key, row)));
 }
 
-fn encode(table: &Table) -> Vec<u8> {
-    let mut out = MAGIC.to_vec();
-    for ((topic_id, partition), Entry { point, closed }) in table {
-        out.put_slice(&topic_id.to_bytes());
-        out.put_i32(*partition);
+impl Entry {
+    fn encode(&self) -> Bytes {
+        let Entry { point, closed } = self;
         let flags = point.map_or(0, |point| HAS_POINT | if point.has_producers { HAS_PRODUCERS } else { 0 });
-        out.put_u8(flags | closed.map_or(0, |_| IS_CLOSED));
+        let mut out = vec![flags | closed.map_or(0, |_| IS_CLOSED)];
+
         if let Some(point) = point {
             out.put_slice(&point.segment.to_bytes());
         }
@@ -172,59 +160,64 @@ fn encode(table: &Table) -> Vec<u8> {
             out.put_u32(log.segments);
             out.put_u8(log.has_deleted.into());
         }
+        out.into()
     }
-    out.put_u32(crc32c_append(0, &out));
-    out
-}
 
-fn decode(bytes: &[u8]) -> Option<Table> {
-    let (body, checksum) = bytes.split_last_chunk()?;
-    let mut rest = body.strip_prefix(MAGIC).filter(|_| crc32c_append(0, body).to_be_bytes() == *checksum)?;
-    let mut table = Table::new();
-    while !rest.is_empty() {
-        let (mut topic_id, mut entry) = ([0; 16], Entry::default());
-        rest.try_copy_to_slice(&mut topic_id).ok()?;
-        let (partition, flags) = (rest.try_get_i32().ok()?, rest.try_get_u8().ok()?);
+    fn decode(mut row: &[u8]) -> Option<Entry> {
+        let flags = row.try_get_u8().ok()?;
+        let mut entry = Entry::default();
+
         if flags & HAS_POINT != 0 {
             let mut point = [0; ResumePoint::LEN];
-            rest.try_copy_to_slice(&mut point).ok()?;
+            row.try_copy_to_slice(&mut point).ok()?;
             let has_producers = flags & HAS_PRODUCERS != 0;
             entry.point = Some(Point { segment: ResumePoint::from_bytes(&point), has_producers });
         }
         if flags & IS_CLOSED != 0 {
-            let listing = rest.try_get_u32().ok()?;
+            let listing = row.try_get_u32().ok()?;
             let log = ClosedLog {
-                start: Offset::new(rest.try_get_i64().ok()?),
-                end: Offset::new(rest.try_get_i64().ok()?),
-                size: rest.try_get_u64().ok()?,
-                segments: rest.try_get_u32().ok()?,
-                has_deleted: rest.try_get_u8().ok()? != 0,
+                start: Offset::new(row.try_get_i64().ok()?),
+                end: Offset::new(row.try_get_i64().ok()?),
+                size: row.try_get_u64().ok()?,
+                segments: row.try_get_u32().ok()?,
+                has_deleted: row.try_get_u8().ok()? != 0,
             };
             entry.closed = Some((listing, log));
         }
-        table.insert((Uuid::from_bytes(topic_id), partition), entry);
+        Some(entry)
     }
-    Some(table)
 }
 
 #[cfg(all(test, not(loom)))]
 mod tests {
     use super::*;
+    use crate::files::legacy;
 
     #[test]
-    fn every_damaged_byte_and_every_truncation_is_detected() {
+    fn rows_round_trip_also_through_the_table_of_format_4() {
         let point = Point { segment: ResumePoint::from_bytes(&[7; ResumePoint::LEN]), has_producers: true };
         let log =
             ClosedLog { start: Offset::new(1), end: Offset::new(2), size: 3, segments: 4, has_deleted: true };
         let entries = [(Some(point), None), (None, Some((5, log))), (Some(point), Some((6, log)))];
-        let keys = (0..).map(|index| (Uuid::from_bytes([9; 16]), index));
-        let table: Table = keys.zip(entries.map(|(point, closed)| Entry { point, closed })).collect();
-        let bytes = encode(&table);
-        assert_eq!(decode(&bytes), Some(table));
-        for at in 0..bytes.len() {
-            let mut damaged = bytes.clone();
+        let entries = entries.map(|(point, closed)| Entry { point, closed });
+
+        let mut table = b"ksegrsme\0\0\0\x01".to_vec();
+        for (index, entry) in (0..).zip(entries) {
+            table.put_slice(&[9; 16]);
+            table.put_i32(index);
+            table.put_slice(&entry.encode());
+        }
+        table.put_u32(crc32c::crc32c(&table));
+
+        let rows = legacy::resume_rows(&table);
+        assert_eq!(Vec::from_iter(rows.values().map(|row| Entry::decode(row))), entries.map(Some));
+        for at in 0..table.len() {
+            let mut damaged = table.clone();
             damaged[at] ^= 1;
-            assert_eq!((decode(&damaged), decode(&bytes[..at])), (None, None), "{at}");
+            assert!(
+                legacy::resume_rows(&damaged).is_empty() && legacy::resume_rows(&table[..at]).is_empty(),
+                "{at}"
+            );
         }
     }
 }

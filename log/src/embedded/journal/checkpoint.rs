@@ -7,6 +7,7 @@
 //! - A checkpoint of few logs syncs one at a time. Concurrent syncs delay the commits by more than they save.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use kseg_format::Uuid;
@@ -71,7 +72,12 @@ impl SharedJournal {
         let Some(journal) = self.created() else { return Ok(Vec::new()) };
 
         let _freeing = self.lock_freeing();
+
         let flush = || {
+            // The record of a close next to a later generation would show an older copy of the manifest.
+            let reopened = self.shared.store.manifest.sync_reopening();
+            reopened.inspect_err(|error| self.shared.health.note(error)).map_err(Stop::Dir)?;
+
             // The flush must cover the commits whose entries are about to be freed.
             drop(self.applying.write());
             let spread_over = matches!(scope, Scope::SealedGradually).then_some(&*journal);
@@ -119,6 +125,19 @@ impl SharedJournal {
         let _freeing = self.lock_freeing();
         log.store.journal.swap_touched(false);
         if let Some(id) = topic_id {
+            *self.deletions.lock().entry(id).or_default() += 1;
+        }
+        Ok(())
+    }
+
+    /// Works like [`expel`](Self::expel) for a partition in `folder` that is not open. Earlier runs may have left its chunks.
+    pub(crate) fn expel_unopened(&self, folder: &Path) -> Result<()> {
+        if !self.has_kept_frames() || self.checkpoint().is_ok() {
+            return Ok(());
+        }
+
+        self.shared.health.check()?;
+        if let Some(id) = read_topic_id(&*self.backend, folder)? {
             *self.deletions.lock().entry(id).or_default() += 1;
         }
         Ok(())

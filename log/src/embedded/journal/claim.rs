@@ -82,7 +82,8 @@ impl SharedJournal {
         let mark = journal.mark();
         *self.claim.lock() = Claim::Recorded(mark);
         manifest.record([Change::Journal(Some(mark))]);
-        manifest.sync_if_space()
+        manifest.sync_if_space()?;
+        manifest.sync_reopening()
     }
 
     /// Durably withdraws the claim, before the files are removed.

@@ -1,16 +1,21 @@
-//! Creating, closing and removing the files of the shared journal.
+//! Creating, continuing, closing and removing the files of the shared journal.
 
 use std::io::ErrorKind;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use kseg_journal::Journal;
+use kseg_io_backends::Verdict;
+use kseg_journal::{Journal, Mark};
 
 use super::SharedJournal;
+use super::claim::Claim;
 use super::stalled::first_error;
 use crate::error::{Error, Result};
+use crate::kafka::partition::Inner;
 
 /// The journal takes at most one part in this many of the free disk space.
 const DISK_PARTS: u64 = 8;
+/// The size limit of a journal that takes no records, and only shows that its store is open.
+const DISABLED_SIZE_MAX: u64 = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Files {
@@ -31,7 +36,7 @@ enum OnDisk {
     Unclaimed,
     /// That of a crashed run, whose records do not fit in their segments.
     Replayed,
-    /// That of this run, which the first commit creates.
+    /// That of this run, which the first commit creates unless a closed store had it.
     Live(Arc<Journal>),
 }
 
@@ -68,12 +73,12 @@ impl SharedJournal {
 
     /// Returns the journal if it exists, without waiting for its creation.
     pub(crate) fn created(&self) -> Option<Arc<Journal>> {
-        self.created.lock().upgrade()
+        self.shared.store.journal.lock().upgrade()
     }
 
-    /// Returns the number of bytes that a replay would read.
+    /// Returns the number of bytes that wait for a checkpoint.
     pub(crate) fn used_bytes(&self) -> u64 {
-        self.created().map_or(0, |journal| journal.used_bytes())
+        self.created().map_or(0, |journal| journal.used_bytes().saturating_sub(journal.kept_bytes()))
     }
 
     /// Returns the journal, creating it if necessary.
@@ -92,13 +97,85 @@ impl SharedJournal {
             return Err(Error::ShutDown { dir: self.dir.clone() });
         };
 
-        let size_max = size_max.min(self.free_space() / DISK_PARTS);
-        let created = self.create(&mut files, size_max);
-        let journal = Arc::new(created.inspect_err(|error| self.shared.health.note(error))?);
+        let created = self.create(&mut files, self.fit(size_max));
+        let journal = created.inspect_err(|error| self.shared.health.note(error))?;
+        Ok(self.start_using(&mut files, journal))
+    }
 
+    /// Returns the part of `size_max` that the disk can spare.
+    fn fit(&self, size_max: u64) -> u64 {
+        size_max.min(self.free_space() / DISK_PARTS)
+    }
+
+    fn start_using(&self, files: &mut Files, journal: Journal) -> Arc<Journal> {
+        let journal = Arc::new(journal);
         files.on_disk = OnDisk::Live(Arc::clone(&journal));
-        *self.created.lock() = Arc::downgrade(&journal);
-        Ok(journal)
+        *self.shared.store.journal.lock() = Arc::downgrade(&journal);
+        journal
+    }
+
+    /// Continues the spent journal of a closed store after `mark`. Removes it if there is no mark, or if it is damaged.
+    pub(crate) fn resume_or_remove(&self, mark: Option<Mark>, size_max: u64) -> Result<()> {
+        let size_max = if size_max == 0 { DISABLED_SIZE_MAX } else { self.fit(size_max) };
+        let resumed = match mark.map(|mark| Journal::resume(self.backend.clone(), &self.dir, mark, size_max))
+        {
+            // The first write to a file in a container's image copies it.
+            Some(Err(error)) if error.verdict() == Verdict::NoSpace => None,
+            resumed => resumed.transpose()?.flatten(),
+        };
+        let Some(journal) = resumed else { return self.remove_files() };
+
+        *self.claim.lock() = Claim::Recorded(journal.mark());
+        self.start_using(&mut self.files.lock(), journal);
+        Ok(())
+    }
+
+    /// Returns whether the journal still has frames of earlier runs.
+    pub(crate) fn has_kept_frames(&self) -> bool {
+        self.created().is_some_and(|journal| journal.kept_bytes() > 0)
+    }
+
+    /// Makes a `log` that has just been opened leave the journal before a removal, if earlier runs may have left its chunks.
+    pub(crate) fn admit_kept(self: &Arc<Self>, log: &Inner) {
+        if self.has_kept_frames() {
+            log.store.journal.gate.lock().journal = Some(Arc::clone(self) as _);
+        }
+    }
+
+    /// Removes the entries of a closed journal, which must be durable elsewhere. Only a store keeps the empty files.
+    pub(crate) fn empty(&self) -> Result<()> {
+        let manifest = &self.shared.store.manifest;
+        if !manifest.is_store() && !self.is_enabled() && !self.has_replayed() {
+            return Ok(());
+        }
+
+        if let (Some(journal), true) = (self.created(), manifest.is_store()) {
+            manifest.sync_reopening()?;
+            *self.claim.lock() = Claim::Withdrawn;
+            match journal.clear() {
+                Ok(()) => return Ok(()),
+                Err(error @ kseg_journal::Error::Io(_)) => return Err(self.convert(&error)),
+                Err(_) => {}
+            }
+        }
+
+        *self.shared.store.journal.lock() = Weak::new();
+        self.remove_files()
+    }
+
+    /// Returns the mark of the spent journal of a store. Creates the files if there are none, unless the disk is full.
+    ///
+    /// They let the next run start without a sync, and show that no journal is lost if the manifest is.
+    pub(crate) fn last_mark(&self) -> Result<Option<Mark>> {
+        if let Some(journal) = self.created() {
+            return Ok(Some(journal.mark()));
+        }
+
+        match Journal::create(self.backend.clone(), &self.dir, 0) {
+            Ok(journal) => Ok(Some(journal.mark())),
+            Err(error) if error.verdict() == Verdict::NoSpace => self.remove_files().map(|()| None),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Creates and claims the journal, after removing the files that an earlier attempt has left.

@@ -38,9 +38,10 @@ impl<'a> RepairLog<'a> {
         self.0.inner.marks().readable_start()
     }
 
-    /// Fails if the log is closed, or takes no appends until it is reopened.
-    pub fn check_usable(self) -> Result<()> {
-        self.0.inner.check_usable()
+    /// Prepares for a change of the folder. Fails if the log is closed, or takes no appends until it is reopened.
+    pub fn begin_change(self) -> Result<()> {
+        self.0.inner.check_usable()?;
+        self.0.inner.shared.as_ref().map_or(Ok(()), |dir| dir.begin_changes())
     }
 
     /// Durably records the loss of those `offsets` that are not deleted. On a full disk, a later checkpoint stores it.

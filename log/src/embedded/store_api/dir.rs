@@ -66,7 +66,7 @@ impl StoreDir {
 
     /// Records that this directory is no longer a copy whose files may be from different moments.
     pub fn note_identity(&self) -> Result<()> {
-        self.inner.config.lock().change_log.note_identity(&*self.inner.options.backend, self.path())
+        self.inner.note_identity()
     }
 
     /// Sets the memory limit of all tails, and the size limit of their combined batches. Call it before the first commit.

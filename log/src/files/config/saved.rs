@@ -21,6 +21,9 @@ use crate::own_files;
 
 pub(crate) const CONFIG_FILE: &str = own_files::CONFIG;
 
+/// The file of a new store. Without this default, a tool would apply Kafka's retention time.
+pub const STORE_DEFAULTS: &str = r#"{"version":1,"defaults":{"retention.ms":"-1"}}"#;
+
 /// The keys in which a partition follows its topic unless it sets them.
 const ALWAYS_INHERITED: [&str; 4] = [
     "max.decompressed.message.bytes",

@@ -12,12 +12,9 @@
 //! A third element has the entries of `kseg-config.json` that change in the same step. A store's directory gets no such
 //! line, because its manifest would not cover it.
 //!
-//! The log exists only while a directory is open, or after a crash. Only a directory with many entries logs its changes, but
-//! every store keeps the seal of its manifest here. The line after it has the identity of the directory, which reveals a copy.
-//! Both are [encoded as deletions](super::hidden_encodings).
+//! A fourth element has the `manifest_sequence` of a store, as in `kseg-topics.json`.
 //!
-//! If the seal does not fit on the disk, the file stays empty until a clean shutdown. Its absence would suggest that another
-//! writer has opened the directory.
+//! The log exists only while a directory with many entries is open, or after a crash.
 //!
 //! The log avoids a rewrite of all topics for each change, which takes quadratic time.
 
@@ -26,14 +23,15 @@ use std::path::Path;
 
 use bytes::Bytes;
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, Verdict, write_all};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
-use super::hidden_encodings::{IDENTITY, SEAL, number_json, parse_number};
 use super::saved::SavedConfig;
 use super::saved_change::SavedChange;
-use super::topics_file::{Entry, Topics};
+use super::topics_file::{Entry, TOPICS, Topics, manifest_sequence};
 use crate::error::{Error, Result};
 use crate::file_limits;
+use crate::files::checked_line::{checked, checked_lines, line};
+use crate::files::legacy;
 use crate::kafka::config::LogConfig;
 use crate::own_files;
 
@@ -43,17 +41,20 @@ pub(crate) const REWRITE_MAX: usize = 64;
 /// The most bytes that a merge adds to its indented files for each byte of a line.
 const MERGED_PER_BYTE: u64 = 4;
 
-/// The JSON of a line: the name of a topic, its entry, and the changed entries of `kseg-config.json`.
-#[derive(Serialize, Deserialize)]
-struct Line(
-    Option<String>,
-    Option<Entry>,
-    #[serde(default, skip_serializing_if = "SavedChange::is_empty")] SavedChange,
-);
+/// The JSON of a line: the name of a topic, its entry, the changed entries of `kseg-config.json`, and the manifest's sequence number.
+#[derive(Deserialize)]
+struct Line(Option<String>, Option<Entry>, #[serde(default)] SavedChange, #[serde(default)] Option<u64>);
 
 impl Line {
     fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("strings and numbers are valid JSON")
+        let json = match self {
+            Line(name, entry, saved, Some(sequence)) => {
+                serde_json::to_string(&(name, entry, saved, sequence))
+            }
+            Line(name, entry, saved, None) if saved.is_empty() => serde_json::to_string(&(name, entry)),
+            Line(name, entry, saved, None) => serde_json::to_string(&(name, entry, saved)),
+        };
+        json.expect("strings and numbers are valid JSON")
     }
 }
 
@@ -71,7 +72,7 @@ fn take_room(room: &mut u64, json: &str, contents: impl FnOnce() -> Result<Vec<u
 pub(crate) struct ChangeLog {
     /// Whether the file may exist.
     exists: bool,
-    /// The length and number of its valid lines. Those with an identity are not counted.
+    /// The length and number of its valid lines.
     len: u64,
     lines: usize,
     /// The number of topics in `kseg-topics.json`.
@@ -86,14 +87,8 @@ pub(crate) struct ChangeLog {
     checksum: u32,
     /// Whether a rewrite has failed or lines are gone, so that the files may differ from the topics in memory.
     pub(crate) in_doubt: bool,
-    /// Whether the directory is being opened, which syncs it before any topic can change.
-    pub(crate) is_opening: bool,
-    /// Whether a merge removes the file, so that a concurrent reader keeps all of its lines. A store must keep the file.
-    pub(crate) is_removable: bool,
-    /// The latest seal in the file.
-    seal: Option<u64>,
-    /// The latest identity in the file.
-    identity: Option<u64>,
+    /// The `manifest_sequence` for the next write.
+    pub(crate) manifest_sequence: Option<u64>,
     /// Lower bounds on the bytes by which `kseg-topics.json` and `kseg-config.json` can grow after a merge.
     topics_room: u64,
     saved_room: u64,
@@ -115,6 +110,7 @@ impl ChangeLog {
             listed: topics.0.len(),
             has_topics_file: topics_file.is_some(),
             checksum: crc32c::crc32c(topics_file.unwrap_or_default()),
+            manifest_sequence: topics_file.and_then(manifest_sequence),
             ..ChangeLog::default()
         };
         let mut logged = SavedChange::default();
@@ -133,12 +129,15 @@ impl ChangeLog {
                 break;
             };
 
-            let Line(name, entry, saved) = serde_json::from_slice(json).map_err(|e| refuse(e.to_string()))?;
+            log.len += line.len() as u64;
+            if legacy::is_seal_line(json) {
+                continue;
+            }
+
+            let Line(name, entry, saved, _) =
+                serde_json::from_slice(json).map_err(|e| refuse(e.to_string()))?;
             match (name, entry) {
-                (Some(name), None) => {
-                    log.seal = parse_number(json, SEAL).or(log.seal);
-                    topics.0.remove(&name);
-                }
+                (Some(name), None) => _ = topics.0.remove(&name),
                 (Some(name), Some(entry)) => {
                     let topic = entry.into_topic(&name, defaults).map_err(refuse)?;
                     topics.0.insert(name, topic);
@@ -150,11 +149,7 @@ impl ChangeLog {
             saved.check().map_err(refuse)?;
             log.saved_entries += saved.len();
             logged.extend(saved);
-
-            let identity = parse_number(json, IDENTITY);
-            log.identity = identity.or(log.identity);
-            log.lines += usize::from(identity.is_none());
-            log.len += line.len() as u64;
+            log.lines += 1;
         }
 
         let merged_len = topics_file.map_or(0, <[u8]>::len) as u64 + MERGED_PER_BYTE * log.len;
@@ -165,13 +160,14 @@ impl ChangeLog {
     /// Fails if `topics`, in which the topic `name` has changed, no longer fit in their file. A merge would notice too late.
     pub(crate) fn admit_topic(&mut self, dir: &Path, topics: &Topics, name: &str) -> Result<()> {
         let Some(topic) = topics.0.get(name) else { return Ok(()) };
-        let json = Line(Some(name.to_owned()), Some(Entry::of(topic)), SavedChange::default()).to_json();
-        take_room(&mut self.topics_room, &json, || topics.to_bytes(dir))
+        let json =
+            Line(Some(name.to_owned()), Some(Entry::of(topic)), SavedChange::default(), None).to_json();
+        take_room(&mut self.topics_room, &json, || topics.to_bytes(dir, Some(u64::MAX)))
     }
 
     /// Fails if `saved`, to which `change` has led, no longer fits in its file.
     pub(crate) fn admit_saved(&mut self, dir: &Path, saved: &SavedConfig, change: SavedChange) -> Result<()> {
-        take_room(&mut self.saved_room, &Line(None, None, change).to_json(), || saved.to_bytes(dir))
+        take_room(&mut self.saved_room, &Line(None, None, change, None).to_json(), || saved.to_bytes(dir))
     }
 
     /// Notes that `kseg-config.json` changes without [`admit_saved`](Self::admit_saved).
@@ -181,8 +177,9 @@ impl ChangeLog {
 
     /// Returns the changes to `kseg-config.json` in the file of the directory `dir`. Damage matters only if there are any.
     pub(super) fn parse_saved(file: &[u8], dir: &Path) -> Result<SavedChange> {
-        let mut lines = file.split_inclusive(|&byte| byte == b'\n').filter_map(checked);
-        if !lines.any(|json| serde_json::from_slice(json).is_ok_and(|Line(.., saved)| !saved.is_empty())) {
+        let has_entries =
+            |json| serde_json::from_slice(json).is_ok_and(|Line(_, _, saved, _)| !saved.is_empty());
+        if !checked_lines(file).any(has_entries) {
             return Ok(SavedChange::default());
         }
 
@@ -190,129 +187,59 @@ impl ChangeLog {
         Ok(logged)
     }
 
-    /// Returns the latest seal in the file.
-    pub(crate) fn parse_seal(file: &[u8]) -> Option<u64> {
-        latest_number(file, SEAL)
-    }
-
-    /// Returns the identity of the directory in which the file was last sealed.
-    pub(crate) fn parse_identity(file: &[u8]) -> Option<u64> {
-        latest_number(file, IDENTITY)
+    /// Returns the latest `manifest_sequence` in the file.
+    pub(crate) fn parse_sequence(file: &[u8]) -> Option<u64> {
+        let Line(.., sequence) = serde_json::from_slice(checked_lines(file).next_back()?).ok()?;
+        sequence
     }
 
     /// Returns the number of valid lines about the topic `name`.
     pub(crate) fn count_changes(file: &[u8], name: &str) -> usize {
         let start = format!("[\"{name}\",");
-        let lines = file.split_inclusive(|&byte| byte == b'\n').filter_map(checked);
-        lines.filter(|json| json.starts_with(start.as_bytes())).count()
+        checked_lines(file).filter(|json| json.starts_with(start.as_bytes())).count()
     }
 
-    pub(crate) fn seal_line(sequence: u64) -> Vec<u8> {
-        number_line(SEAL, sequence).into()
+    pub(crate) fn has_lines(&self) -> bool {
+        self.lines > 0
     }
 
-    pub(crate) fn is_sealed(&self) -> bool {
-        self.seal.is_some()
-    }
-
-    pub(crate) fn exists(&self) -> bool {
-        self.exists
-    }
-
-    /// Returns whether the file exists without a valid line, in place of a seal.
-    fn is_placeholder(&self) -> bool {
-        self.exists && self.len == 0 && self.has_topics_file && !self.in_doubt
-    }
-
-    /// Durably creates an empty file if there is none, unless the disk refuses that or there is no `kseg-topics.json`.
-    pub(crate) fn ensure_exists(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
-        if self.exists || !self.has_topics_file {
-            return Ok(());
-        }
-
-        match write_empty(backend, dir) {
-            Err(error) if is_full(&error) => return Ok(()),
-            written => written?,
-        }
-        self.exists = true;
-        Ok(())
-    }
-
-    /// Durably notes the identity of a sealed directory, if the file has none or that of another one.
-    pub(crate) fn note_identity(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
-        if self.is_sealed() { self.append_with_identity(backend, dir, None) } else { Ok(()) }
-    }
-
-    /// Returns the checksum of `kseg-topics.json` if that file lacks changes that only this one has.
-    pub(crate) fn outdated_checksum(&self) -> Option<u32> {
-        (self.lines > 0 && !self.has_only_seal()).then_some(self.checksum)
-    }
-
-    /// Returns whether the file is missing, although the `kseg-topics.json` with the `outdated` checksum is still there.
-    pub(crate) fn is_lost(&self, outdated: u32) -> bool {
-        !self.exists && self.checksum == outdated
-    }
-
-    /// Returns whether the file has a seal and no other line.
-    pub(crate) fn has_only_seal(&self) -> bool {
-        self.seal.is_some() && self.lines == 1
+    /// Returns the checksum of `kseg-topics.json`.
+    pub(crate) fn checksum(&self) -> u32 {
+        self.checksum
     }
 
     pub(crate) fn has_topics_file(&self) -> bool {
         self.has_topics_file
     }
 
-    /// Durably creates `kseg-topics.json`, which a seal needs, unless the disk is full.
-    pub(crate) fn create_topics_file(
+    /// Works like [`rewrite`](Self::rewrite), but leaves the files as they are on a full disk.
+    pub(crate) fn rewrite_if_space(
         &mut self,
         backend: &dyn Backend,
         dir: &Path,
         topics: &Topics,
+        saved: &SavedConfig,
     ) -> Result<()> {
-        debug_assert!(!self.has_topics_file, "the file would lack the logged changes");
-        match topics.write(backend, dir) {
-            Err(error) if is_full(&error) => return Ok(()),
-            written => self.checksum = written?,
+        match self.rewrite(backend, dir, topics, saved) {
+            Err(error) if is_full(&error) && !self.in_doubt => {
+                if self.exists {
+                    // A killed process may have left the last line unsynced.
+                    backend.names().sync_file(&dir.join(TOPIC_CHANGES))?;
+                    backend.names().sync_dir(dir)?;
+                }
+                Ok(())
+            }
+            rewritten => rewritten,
         }
+    }
+
+    /// Durably replaces `kseg-topics.json`.
+    fn write_topics(&mut self, backend: &dyn Backend, dir: &Path, topics: &Topics) -> Result<()> {
+        let bytes = topics.to_bytes(dir, self.manifest_sequence)?;
+        backend.names().replace(&dir.join(TOPICS), &bytes)?;
+
+        self.checksum = crc32c::crc32c(&bytes);
         self.has_topics_file = true;
-        Ok(())
-    }
-
-    /// Durably adds a seal, unless the disk is full or there is no `kseg-topics.json`.
-    pub(crate) fn seal(&mut self, backend: &dyn Backend, dir: &Path, sequence: u64) -> Result<()> {
-        self.append_with_identity(backend, dir, Some(sequence))
-    }
-
-    fn append_with_identity(&mut self, backend: &dyn Backend, dir: &Path, seal: Option<u64>) -> Result<()> {
-        if !self.has_topics_file || self.in_doubt {
-            return Ok(());
-        }
-
-        // Both lines fit in the first sector of a new file. Later, one of them could be torn before a valid one.
-        let identity = backend.names().stat(dir)?.and_then(|stat| stat.identity);
-        let identity = identity.filter(|_| identity != self.identity && (self.len == 0 || seal.is_none()));
-        let lines = [seal.map(|seal| number_line(SEAL, seal)), identity.map(|id| number_line(IDENTITY, id))];
-        let lines = lines.map(Option::unwrap_or_default).concat();
-        if lines.is_empty() {
-            return Ok(());
-        }
-
-        match self.append_lines(backend, dir, lines.into()) {
-            Err(error) if is_full(&error) || self.in_doubt => return Ok(()),
-            appended => appended?,
-        }
-        self.lines += usize::from(seal.is_some());
-        self.seal = seal.or(self.seal);
-        self.identity = identity.or(self.identity);
-        Ok(())
-    }
-
-    /// Removes the file if it has at most the seal. The caller syncs the directory.
-    pub(crate) fn remove_seal(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
-        if self.has_only_seal() || self.is_placeholder() {
-            backend.names().remove(&dir.join(TOPIC_CHANGES))?;
-            *self = ChangeLog { exists: false, len: 0, lines: 0, seal: None, identity: None, ..*self };
-        }
         Ok(())
     }
 
@@ -360,8 +287,7 @@ impl ChangeLog {
         change: SavedChange,
     ) -> Result<()> {
         if !self.has_topics_file {
-            self.checksum = Topics::default().write(backend, dir)?;
-            self.has_topics_file = true;
+            self.write_topics(backend, dir, &Topics::default())?;
         }
         if !self.has_saved_entries() {
             self.saved_listed = saved.len();
@@ -400,49 +326,24 @@ impl ChangeLog {
 
         let in_doubt = std::mem::replace(&mut self.in_doubt, true);
         // After a full disk the old file is still in place.
-        self.checksum =
-            topics.write(backend, dir).inspect_err(|error| self.in_doubt = in_doubt || !is_full(error))?;
-        self.has_topics_file = true;
-        if self.has_only_seal() && !in_doubt {
-            self.listed = topics.0.len();
-            self.in_doubt = false;
-            return Ok(());
-        }
+        let written = self.write_topics(backend, dir, topics);
+        written.inspect_err(|error| self.in_doubt = in_doubt || !is_full(error))?;
 
-        let seal = self.seal;
-        let empty = ChangeLog {
-            listed: topics.0.len(),
-            has_topics_file: true,
-            is_removable: self.is_removable,
-            checksum: self.checksum,
-            topics_room: self.topics_room,
-            saved_room: self.saved_room,
-            ..ChangeLog::default()
-        };
-        if let (Some(sequence), Some(identity)) = (seal, self.identity) {
-            // A copy of the running store must find the identity at any moment.
-            let lines = [number_line(SEAL, sequence), number_line(IDENTITY, identity)].concat();
-            match backend.names().replace(&dir.join(TOPIC_CHANGES), &lines) {
-                Err(error) if error.verdict() == Verdict::NoSpace => {}
-                replaced => {
-                    replaced?;
-                    let len = lines.len() as u64;
-                    *self =
-                        ChangeLog { exists: true, len, lines: 1, seal, identity: Some(identity), ..empty };
-                    return Ok(());
-                }
-            }
-        }
-
-        let keeps_file = self.exists && !self.is_removable;
-        if keeps_file {
-            write_empty(backend, dir)?;
-        } else if self.exists {
+        if self.exists {
             backend.names().remove(&dir.join(TOPIC_CHANGES))?;
             backend.names().sync_dir(dir)?;
         }
-        *self = ChangeLog { exists: keeps_file, ..empty };
-        seal.map_or(Ok(()), |sequence| self.seal(backend, dir, sequence))
+        *self = ChangeLog {
+            exists: false,
+            len: 0,
+            lines: 0,
+            listed: topics.0.len(),
+            saved_entries: 0,
+            saved_listed: 0,
+            in_doubt: false,
+            ..*self
+        };
+        Ok(())
     }
 
     /// Moves the changes to `kseg-topics.json` and `kseg-config.json`. On a full disk they stay in the log.
@@ -453,17 +354,7 @@ impl ChangeLog {
         topics: &Topics,
         saved: &SavedConfig,
     ) -> Result<()> {
-        if !self.exists || self.has_only_seal() || self.is_placeholder() {
-            return Ok(());
-        }
-        match self.rewrite(backend, dir, topics, saved) {
-            Err(error) if is_full(&error) && !self.in_doubt => {
-                // A killed process may have left the last line unsynced.
-                backend.names().sync_file(&dir.join(TOPIC_CHANGES))?;
-                Ok(backend.names().sync_dir(dir)?)
-            }
-            rewritten => rewritten,
-        }
+        if self.exists { self.rewrite_if_space(backend, dir, topics, saved) } else { Ok(()) }
     }
 
     fn append(
@@ -476,7 +367,7 @@ impl ChangeLog {
     ) -> Result<()> {
         let saved_entries = change.len();
         let entry = name.and_then(|name| topics.0.get(name)).map(Entry::of);
-        let json = Line(name.map(str::to_owned), entry, change).to_json();
+        let json = Line(name.map(str::to_owned), entry, change, self.manifest_sequence).to_json();
 
         self.append_lines(backend, dir, line(&json))?;
         self.lines += 1;
@@ -501,7 +392,7 @@ impl ChangeLog {
             );
         }
         self.exists = true;
-        if self.lines == 0 && !self.is_opening {
+        if self.lines == 0 {
             backend.names().sync_dir(dir)?;
         }
 
@@ -520,36 +411,6 @@ impl ChangeLog {
         self.len = end;
         Ok(())
     }
-}
-
-/// Durably creates or empties the file in `dir`, which needs no data block.
-fn write_empty(backend: &dyn Backend, dir: &Path) -> Result<()> {
-    let file = backend.open(&dir.join(TOPIC_CHANGES), OpenHow::Create)?;
-    file.submit(Op::SetLen { len: 0 }).wait().result?;
-
-    let synced = file.submit(Op::Flush { metadata: true }).wait().result;
-    synced.map_err(|error| error.with_verdict(Verdict::Damaged))?;
-    drop(file);
-
-    Ok(backend.names().sync_dir(dir)?)
-}
-
-/// Returns the JSON of a complete line with the right checksum.
-fn checked(line: &[u8]) -> Option<&[u8]> {
-    let (prefix, json) = line.strip_suffix(b"\n")?.split_at_checked(9)?;
-    (prefix == format!("{:08x} ", crc32c::crc32c(json)).as_bytes()).then_some(json)
-}
-
-fn line(json: &str) -> Bytes {
-    Bytes::from(format!("{:08x} {json}\n", crc32c::crc32c(json.as_bytes())))
-}
-
-fn number_line(prefix: &str, number: u64) -> Bytes {
-    line(&number_json(prefix, number))
-}
-
-fn latest_number(file: &[u8], prefix: &str) -> Option<u64> {
-    file.split_inclusive(|&byte| byte == b'\n').rev().find_map(|line| parse_number(checked(line)?, prefix))
 }
 
 fn is_full(error: &Error) -> bool {

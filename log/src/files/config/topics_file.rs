@@ -1,14 +1,17 @@
 //! `kseg-topics.json`: the topics of a standalone data directory.
 //!
 //! ```json
-//! { "version": 1,
-//!   "topics": { "orders": { "id": "Vb0Tcq3IRd2gqDXp4Fh9zA", "partitions": 3, "config": { "cleanup.policy": "compact" } } } }
+//! { "version": 2,
+//!   "topics": { "orders": { "id": "Vb0Tcq3IRd2gqDXp4Fh9zA", "partitions": 3, "config": { "cleanup.policy": "compact" } } },
+//!   "manifest_sequence": 12,
+//!   "crc32c": "5d1c02aa" }
 //! ```
 //!
 //! The file is replaced atomically and durably. Kafka ignores it and uses the metadata log instead. Recent changes to a
 //! directory with many topics are in a [change log](super::topic_changes).
 //!
-//! The last line is a [checksum in white space](super::hidden_encodings).
+//! `manifest_sequence` is a number that the manifest of a store has durably reached, which reveals a lost or an older one. `crc32c`
+//! covers the bytes before its line.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -16,13 +19,14 @@ use std::path::Path;
 
 use kseg_format::Uuid;
 use kseg_io_backends::Backend;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use super::hidden_encodings::checksum_line;
 use super::saved_change::SavedChange;
 use super::topic_changes::{self, ChangeLog};
 use crate::error::{Error, Result, TopicProblem};
 use crate::file_limits;
+use crate::files::legacy;
 use crate::kafka::config::LogConfig;
 use crate::kafka::topic_name::{check_topic_name, topic_names_collide};
 use crate::own_files;
@@ -30,7 +34,10 @@ use crate::runtime::random::unique;
 
 /// The file's name.
 pub(crate) const TOPICS: &str = own_files::TOPICS;
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
+
+/// The setting that marks a topic whose own settings are lost. To Kafka, it means no limit.
+pub const LOST_SETTINGS: (&str, &str) = ("retention.bytes", "-404");
 /// The longest value of a new setting in bytes, as in Kafka.
 const VALUE_LEN_MAX: usize = i16::MAX as usize;
 /// The largest new partition count. The checkpoints of a directory have room for that many, whatever their name.
@@ -132,6 +139,34 @@ fn copy_settings<'a>(
 struct File {
     version: u32,
     topics: BTreeMap<String, Entry>,
+    manifest_sequence: Option<u64>,
+    #[serde(default, skip_serializing, rename = "crc32c")]
+    _checksum: Option<IgnoredAny>,
+}
+
+/// Returns the end of a file that starts with `text`.
+fn checksum_field(text: &[u8]) -> String {
+    format!("  \"crc32c\": \"{:08x}\"\n}}\n", crc32c::crc32c(text))
+}
+
+/// Returns the text before the checksum, if that matches.
+fn checked_text(file: &[u8]) -> Option<&[u8]> {
+    let (text, field) = file.split_at(file.len().checked_sub(checksum_field(&[]).len())?);
+    (checksum_field(text).as_bytes() == field).then_some(text)
+}
+
+/// Returns whether kseg has written `file`, and something else has changed it.
+pub(crate) fn is_altered(file: &[u8]) -> bool {
+    let has_version = || serde_json::from_slice::<File>(file).is_ok_and(|file| file.version == VERSION);
+    let has_field = |name: &[u8]| file.windows(name.len()).any(|bytes| bytes == name);
+    checked_text(file).is_none()
+        && (legacy::has_wrong_checksum(file) || has_field(b"\"crc32c\":") || has_version())
+}
+
+/// Returns the `manifest_sequence` of an unaltered `file`, without parsing its topics.
+pub(crate) fn manifest_sequence(file: &[u8]) -> Option<u64> {
+    let number = checked_text(file)?.strip_suffix(b",\n")?.rsplit(|&byte| byte == b' ').next()?;
+    serde_json::from_slice(number).ok()
 }
 
 #[derive(Serialize, Deserialize)]
@@ -178,7 +213,7 @@ impl Topics {
             return Ok(true);
         };
         let is_newer = serde_json::from_slice::<serde_json::Value>(&bytes)
-            .is_ok_and(|file| file["version"].as_u64() > Some(1));
+            .is_ok_and(|file| file["version"].as_u64() > Some(VERSION.into()));
         Ok(!is_newer
             && matches!(Topics::read(backend, root, &LogConfig::default()), Err(Error::Topics { .. })))
     }
@@ -227,7 +262,7 @@ impl Topics {
         };
 
         let (log, saved) = ChangeLog::apply(changes, file, &mut topics, dir, defaults)?;
-        if file.is_none() && changes.is_some() && !log.has_only_seal() {
+        if file.is_none() && changes.is_some() && log.has_lines() {
             let what =
                 format!("the file is missing, but {} exists; restore it", topic_changes::TOPIC_CHANGES);
             return Err(Error::Topics { path, what });
@@ -248,7 +283,7 @@ impl Topics {
                     .map_or(error.to_string(), |(text, _)| text.escape_debug().to_string()),
             )
         })?;
-        if file.version != VERSION {
+        if ![VERSION, legacy::TOPICS_VERSION].contains(&file.version) {
             return Err(refuse(format!("unsupported version {}: expected {VERSION}", file.version)));
         }
         let mut topics = BTreeMap::new();
@@ -259,22 +294,18 @@ impl Topics {
         Ok(Topics(topics))
     }
 
-    /// Replaces the file durably, and returns its CRC-32C.
-    pub(crate) fn write(&self, backend: &dyn Backend, dir: &Path) -> Result<u32> {
-        let bytes = self.to_bytes(dir)?;
-        backend.names().replace(&dir.join(TOPICS), &bytes)?;
-        Ok(crc32c::crc32c(&bytes))
-    }
-
     /// Returns the contents of the file in `dir`, unless they exceed its limit.
-    pub fn to_bytes(&self, dir: &Path) -> Result<Vec<u8>> {
+    pub fn to_bytes(&self, dir: &Path, manifest_sequence: Option<u64>) -> Result<Vec<u8>> {
         let topics =
             self.0.iter().map(|(name, topic)| (name.clone(), Entry::of(topic))).collect::<BTreeMap<_, _>>();
         let path = dir.join(TOPICS);
-        let mut text = serde_json::to_vec_pretty(&File { version: VERSION, topics })
+        let file = File { version: VERSION, topics, manifest_sequence, _checksum: None };
+        let mut text = serde_json::to_vec_pretty(&file)
             .map_err(|e| Error::Topics { path: path.clone(), what: e.to_string() })?;
-        text.push(b'\n');
-        text.extend(checksum_line(&text));
+
+        text.truncate(text.len() - "\n}".len());
+        text.extend(b",\n");
+        text.extend(checksum_field(&text).into_bytes());
 
         file_limits::TOPICS.check(&path, text.len() as u64)?;
         Ok(text)
@@ -353,7 +384,17 @@ mod tests {
             config: BTreeMap::from([("cleanup.policy".to_owned(), "compact".to_owned())]),
         };
         let topics = Topics(BTreeMap::from([("orders".to_owned(), topic)]));
-        topics.write(&*backend, Path::new("/")).expect("written");
+        let bytes = topics.to_bytes(Path::new("/"), Some(12)).expect("encoded");
+        backend.names().write(&Path::new("/").join(TOPICS), &bytes, false).expect("written");
+        assert_eq!((is_altered(&bytes), manifest_sequence(&bytes)), (false, Some(12)));
+        for at in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 1;
+            let is_found = is_altered(&damaged)
+                || Topics::parse(&damaged, Path::new("/"), &LogConfig::default()).is_err();
+            assert!(is_found && manifest_sequence(&damaged).is_none(), "byte {at}");
+        }
+
         let read = Topics::read(&*backend, Path::new("/"), &LogConfig::default()).expect("read");
         assert_eq!(read, topics);
         assert!(read.0["orders"].log_config(&LogConfig::default()).expect("config").cleanup_policy.compact);
@@ -366,7 +407,7 @@ mod tests {
         for (text, expected) in [
             ("".to_owned(), "EOF"),
             ("{\"version\":1,\n\"topics\":[]}".to_owned(), "line 2"),
-            (r#"{"version":2,"topics":{}}"#.to_owned(), "version 2: expected 1"),
+            (r#"{"version":3,"topics":{}}"#.to_owned(), "version 3: expected 2"),
             (r#"{"version":1,"topics":{},"more":1}"#.to_owned(), "more"),
             (one(r#"{"id":"short","partitions":1}"#), "topic t: "),
             (one(&format!(r#"{{"id":"{id}","partitions":0}}"#)), "0 partitions: expected at least 1"),

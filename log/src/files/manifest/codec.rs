@@ -2,7 +2,8 @@
 //!
 //! A frame with only the accepted losses may precede the snapshot. On a full disk, the file can be truncated to it.
 //!
-//! A *progress frame* may follow. It repeats the last sequence number, and the next write replaces it.
+//! A *progress frame* may follow. It repeats the last sequence number, and the next write replaces it. It has the
+//! journal's mark, and the records of a close and of a visit.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,12 +12,13 @@ use bytes::{Buf, BufMut, Bytes};
 use kseg_format::{Offset, TopicPartition, Uuid, crc32c_append};
 use kseg_journal::Mark;
 
-use super::{Accepted, Change, Manifest, PartitionClaim, SegmentClaim, TopicClaim};
+use super::{Accepted, Change, Close, Manifest, PartitionClaim, SegmentClaim, TopicClaim, Visitor};
 use crate::files::config::topics_file::Topic;
+use crate::files::legacy;
 use crate::kafka::topic_name::check_topic_name;
 
 /// The version of all files that kseg adds to a data directory.
-pub(super) const FORMAT_VERSION: u32 = 4;
+pub(super) const FORMAT_VERSION: u32 = 5;
 pub(super) const HEADER_LEN: usize = 16;
 const MAGIC: &[u8; 8] = b"ksegmnfs";
 
@@ -43,16 +45,43 @@ pub(super) fn frame(sequence: u64, changes: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Returns the progress frame that follows the frame `sequence`, or nothing if there is no journal.
+/// Returns the progress frame that follows the frame `sequence`, or nothing if it would be empty.
 pub(super) fn progress_frame(sequence: u64, manifest: &Manifest) -> Vec<u8> {
-    if manifest.journal.is_none() {
-        return Vec::new();
+    let mut changes = Vec::new();
+    if manifest.journal.is_some() {
+        put_change(&mut changes, &Change::Journal(manifest.journal));
+        put_journalled(&mut changes, &manifest.journalled);
+    }
+    if let Some(close) = manifest.close {
+        put_change(&mut changes, &Change::Close(close));
+    }
+    // A visit then needs no space in a closed store.
+    if manifest.visitor.is_some() || manifest.close.is_some() {
+        put_change(&mut changes, &Change::Visitor(manifest.visitor));
     }
 
-    let mut changes = Vec::new();
-    put_change(&mut changes, &Change::Journal(manifest.journal));
-    put_journalled(&mut changes, &manifest.journalled);
-    frame(sequence, &changes)
+    if changes.is_empty() { changes } else { frame(sequence, &changes) }
+}
+
+/// Returns a manifest with only the changes of the progress frame in `file`. Does not check the other frames.
+pub(super) fn decode_progress(file: &[u8]) -> Option<Manifest> {
+    let mut rest = Decoder(file.get(HEADER_LEN..)?);
+    let mut last = None;
+    let frame = loop {
+        let frame = rest.0;
+        let sequence = rest.u64()?;
+        if last.replace(sequence) == Some(sequence) {
+            break frame;
+        }
+        rest.bytes()?;
+        rest.u32()?;
+    };
+
+    let mut manifest = Manifest::default();
+    for change in read_frame(frame)?.1 {
+        manifest.apply(change);
+    }
+    Some(manifest)
 }
 
 /// Returns a whole file.
@@ -99,7 +128,11 @@ pub(super) struct Decoded {
 
 /// Applies the frames up to the first invalid one. Returns `None` if the header or the snapshot is invalid.
 pub(super) fn decode(file: &[u8]) -> Option<Decoded> {
-    let mut rest = file.strip_prefix(&header(FORMAT_VERSION)[..])?;
+    let mut rest = &file[HEADER_LEN.min(file.len())..];
+    if ![FORMAT_VERSION, legacy::MANIFEST_VERSION].contains(&version(file)?) {
+        return None;
+    }
+
     let mut manifest = Manifest::default();
     let mut last = None::<u64>;
     let mut has_snapshot = false;
@@ -212,11 +245,40 @@ pub(super) fn put_change(out: &mut Vec<u8>, change: &Change) {
                 out.put_slice(&id.to_bytes());
             }
         }
-        Change::ResumePoints(table) => {
-            out.put_u8(b'R');
-            put_bytes(out, table);
+        Change::ResumePoints(rows) => {
+            out.put_u8(b'Q');
+            out.put_u32(rows.len() as u32);
+            for (key, row) in rows {
+                put_resume_row(out, *key, row);
+            }
+        }
+        Change::ResumePoint(key, row) => {
+            out.put_u8(b'q');
+            put_resume_row(out, *key, row);
+        }
+        Change::Identity(identity) => {
+            out.put_u8(b'I');
+            put_optional(out, *identity);
+        }
+        Change::Visitor(visitor) => out.put_slice(&[b'V', visitor.map_or(0, |visitor| visitor as u8)]),
+        Change::Watermarks(has_watermarks) => out.put_slice(&[b'W', u8::from(*has_watermarks)]),
+        Change::Close(close) => {
+            out.put_slice(&[b'X', close.is_journal_spent.into()]);
+            put_optional(out, close.broker_epoch.map(i64::cast_unsigned));
+            put_optional(out, close.topics_modified);
         }
     }
+}
+
+fn put_resume_row(out: &mut Vec<u8>, (id, index): (Uuid, i32), row: &[u8]) {
+    out.put_slice(&id.to_bytes());
+    out.put_i32(index);
+    put_bytes(out, row);
+}
+
+fn put_optional(out: &mut Vec<u8>, number: Option<u64>) {
+    out.put_u8(number.is_some().into());
+    out.put_u64(number.unwrap_or(0));
 }
 
 fn put_journalled(out: &mut Vec<u8>, ends: &BTreeMap<TopicPartition, Offset>) {
@@ -279,9 +341,35 @@ impl<'b> Decoder<'b> {
             }
             b'A' => Change::Accept(self.partition()?, self.offsets()?),
             b'D' => Change::Deleted(self.u64()?, self.list(Self::id)?),
-            b'R' => Change::ResumePoints(Bytes::copy_from_slice(self.bytes()?)),
+            b'R' => Change::ResumePoints(legacy::resume_rows(self.bytes()?)),
+            b'Q' => Change::ResumePoints(BTreeMap::from_iter(self.list(Self::resume_row)?)),
+            b'q' => self.resume_row().map(|(key, row)| Change::ResumePoint(key, row))?,
+            b'I' => Change::Identity(self.optional()?),
+            b'V' => Change::Visitor(match self.array()? {
+                [0] => None,
+                [1] => Some(Visitor::Log),
+                [_] => Some(Visitor::Other),
+            }),
+            b'W' => Change::Watermarks(self.flag()?),
+            b'X' => Change::Close(Close {
+                is_journal_spent: self.flag()?,
+                broker_epoch: self.optional()?.map(u64::cast_signed),
+                topics_modified: self.optional()?,
+            }),
             _ => return None,
         })
+    }
+
+    fn resume_row(&mut self) -> Option<((Uuid, i32), Bytes)> {
+        Some(((self.id()?, self.u32()?.cast_signed()), Bytes::copy_from_slice(self.bytes()?)))
+    }
+
+    fn optional(&mut self) -> Option<Option<u64>> {
+        Some(self.flag()?.then_some(self.u64()?))
+    }
+
+    fn flag(&mut self) -> Option<bool> {
+        self.array().map(|[byte]| byte != 0)
     }
 
     fn topic(&mut self) -> Option<Topic> {
@@ -390,7 +478,12 @@ mod tests {
             Change::Journalled([(first.clone(), Offset::new(35))].into()),
             Change::Splice(first, offsets(20, i64::MAX), claim(10, &[20, 30, 31])),
             Change::Journal(Some(Mark::from_bytes(&[5; Mark::LEN]))),
-            Change::ResumePoints(Bytes::from_static(b"points")),
+            Change::ResumePoints([((Uuid::ZERO, 0), Bytes::from_static(b"point"))].into()),
+            Change::ResumePoint((Uuid::ZERO, 1), Bytes::from_static(b"other")),
+            Change::ResumePoint((Uuid::ZERO, 0), Bytes::new()),
+            Change::Identity(Some(9)),
+            Change::Visitor(Some(Visitor::Log)),
+            Change::Watermarks(true),
         ];
 
         let mut manifest = Manifest::default();
@@ -438,6 +531,8 @@ mod tests {
         let mut manifest = last.manifest.clone();
         manifest.journal = Some(Mark::from_bytes(&[6; Mark::LEN]));
         manifest.note_journalled(&TopicPartition::new("t", 0), Offset::new(36));
+        manifest.close =
+            Some(Close { is_journal_spent: true, broker_epoch: Some(-1), topics_modified: None });
         let with_progress = |sequence| decode(&[file.clone(), progress_frame(sequence, &manifest)].concat());
 
         assert_eq!(with_progress(last.sequence - 1).as_ref(), Some(&last));

@@ -3,14 +3,11 @@
 use std::ops::Range;
 use std::path::Path;
 
-use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Offset, TopicPartition};
 
-use super::{Change, Manifest, PartitionClaim, TopicClaim, codec};
+use super::{Change, Close, Manifest, PartitionClaim, TopicClaim, codec};
 use crate::error::Result;
-use crate::files::config::hidden_encodings::marker_bytes;
 use crate::files::config::topics_file::Topics;
-use crate::kafka::config::LogConfig;
 use crate::own_files::{MANIFEST, TOPICS};
 
 /// A builder for the manifest of a copy of a store.
@@ -24,8 +21,7 @@ impl Default for CopyManifest {
 }
 
 impl CopyManifest {
-    /// The seal of a copy that has not been opened.
-    pub(crate) const SEQUENCE: u64 = 1;
+    const SEQUENCE: u64 = 1;
 
     /// Starts with the deletions that `source` has recorded.
     pub(crate) fn new(source: &Manifest) -> CopyManifest {
@@ -43,12 +39,17 @@ impl CopyManifest {
         self.0.apply(Change::Accept(partition.clone(), offsets));
     }
 
-    /// Adds the topics in `topics_file`, and returns the names and contents of the manifest and the file with its seal.
-    pub fn finish(mut self, topics_file: &[u8]) -> Result<[(&'static str, Vec<u8>); 2]> {
-        for (name, topic) in Topics::parse(topics_file, Path::new(TOPICS), &LogConfig::default())?.0 {
-            self.0.topics.insert(name, TopicClaim::Exact(topic));
-        }
-        let marker = marker_bytes(&CleanShutdown::parse(&[]), Some(Self::SEQUENCE));
-        Ok([(MANIFEST, codec::encode(Self::SEQUENCE, &self.0)), (CleanShutdown::FILE_NAME, marker)])
+    /// Adds the `topics`, and returns the names and contents of the journal, the manifest and the list of topics, in that order.
+    ///
+    /// The journal is empty. It replaces any other one if the copy is restored over its store.
+    pub fn finish(mut self, topics: Topics) -> Result<[(&'static str, Vec<u8>); 4]> {
+        let topics_file = topics.to_bytes(Path::new(""), Some(Self::SEQUENCE))?;
+
+        self.0.topics.extend(topics.0.into_iter().map(|(name, topic)| (name, TopicClaim::Exact(topic))));
+        self.0.close = Some(Close::default());
+        let frames = [codec::encode(Self::SEQUENCE, &self.0), codec::progress_frame(Self::SEQUENCE, &self.0)];
+
+        let [first, second] = kseg_journal::internal::empty_files();
+        Ok([first, second, (MANIFEST, frames.concat()), (TOPICS, topics_file)])
     }
 }

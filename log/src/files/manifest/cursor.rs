@@ -23,7 +23,7 @@ pub(crate) struct ManifestCursor {
 }
 
 impl ManifestCursor {
-    /// Returns the position in `file` after its `stored` claims, if they are sealed.
+    /// Returns the position in `file` after its `stored` claims, if they apply.
     pub(crate) fn at_end(stored: &Stored, file: &[u8]) -> Option<ManifestCursor> {
         if stored.condition != Condition::Current {
             return None;

@@ -1,15 +1,18 @@
 //! Decoding a manifest, and checking its format version.
 
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, OpenHow};
+use kseg_journal::internal::{Ending, ending};
 
 use super::codec::{self, FORMAT_VERSION, HEADER_LEN};
 use super::{Accepted, Manifest};
 use crate::error::{Error, Result};
-use crate::files::config::topic_changes::ChangeLog;
+use crate::file_limits;
+use crate::files::legacy;
 use crate::own_files::MANIFEST;
 
 /// The manifest of a data directory, without the claims that another writer may have made false.
@@ -21,10 +24,14 @@ pub struct Stored {
     pub(crate) has_outdated_file: bool,
     /// The accepted losses that a truncation to the file's first frame keeps.
     pub(super) front_losses: Accepted,
-    /// The highest sequence number in the file and the seal.
+    /// The highest sequence number that the file is known to have had.
     pub(crate) sequence: u64,
     /// The length of the file, if it holds exactly `manifest`.
     pub(crate) len: Option<u64>,
+    /// The bytes from the record of a close to the end of the file, even if the journal has later frames.
+    pub(crate) close_bytes: Option<Range<u64>>,
+    /// Whether the file has the present format.
+    pub(crate) is_converted: bool,
 }
 
 /// The state of a manifest's file, which decides whether its claims apply.
@@ -52,11 +59,6 @@ impl Condition {
 }
 
 impl Stored {
-    /// Returns the contents of a `kseg-topics.changes` that only seals this manifest.
-    pub fn seal_line(&self) -> Vec<u8> {
-        ChangeLog::seal_line(self.sequence)
-    }
-
     /// Decodes the manifest of the directory `root`. A missing or invalid file gives an empty one.
     ///
     /// Only the directory's other files can show that it is lost, older or current.
@@ -66,13 +68,17 @@ impl Stored {
     pub fn decode(root: &Path, file: Option<&[u8]>) -> Result<Stored> {
         let bytes = file.unwrap_or_default();
         refuse_newer(root, bytes)?;
+        let version = codec::version(bytes);
+        let is_converted = version > Some(legacy::MANIFEST_VERSION);
 
         let Some(decoded) = codec::decode(bytes) else {
-            let is_cleared = bytes == codec::header(FORMAT_VERSION);
+            let is_cleared = bytes.len() == HEADER_LEN && version.is_some();
             let condition = if is_cleared { Condition::Cleared } else { Condition::Absent };
-            return Ok(Stored { condition, ..Stored::default() });
+            return Ok(Stored { condition, is_converted, ..Stored::default() });
         };
         let front = if decoded.manifest.accepted.is_empty() { None } else { codec::front_losses(bytes) };
+        let close_bytes = decoded.manifest.close.map(|_| decoded.len as u64..bytes.len() as u64);
+        let is_exact = is_converted && (decoded.len == bytes.len() || close_bytes.is_some());
         Ok(Stored {
             condition: if decoded.manifest.has_only_losses() {
                 Condition::Cleared
@@ -83,7 +89,9 @@ impl Stored {
             front_losses: front.unwrap_or_default().0,
             manifest: Arc::new(decoded.manifest),
             sequence: decoded.sequence,
-            len: (decoded.len == bytes.len()).then_some(decoded.len as u64),
+            len: is_exact.then_some(decoded.len as u64),
+            close_bytes,
+            is_converted,
         })
     }
 
@@ -98,9 +106,20 @@ impl Stored {
                 Condition::Cleared
             },
             len: None,
+            close_bytes: None,
             ..self.clone()
         }
     }
+}
+
+/// Returns whether the store in `root` was closed, without decoding its claims. Other files can still show a visit.
+pub(crate) fn is_closed(backend: &dyn Backend, root: &Path) -> Result<bool> {
+    let file = file_limits::MANIFEST.read(backend.names(), &root.join(MANIFEST))?;
+    let progress = codec::decode_progress(&file.unwrap_or_default()).unwrap_or_default();
+    let Some(close) = progress.close else { return Ok(false) };
+
+    let is_reopened = close.is_journal_spent && ending(backend, root, progress.journal)? != Ending::AtMark;
+    Ok(!is_reopened && progress.visitor.is_none())
 }
 
 /// Fails if a later release has written the data directory `root`. Reads only the manifest's header.

@@ -9,14 +9,13 @@
 //!
 //! If the disk and the store's reserve are both full, a withdrawal renames the file to `kseg-manifest.outdated`. That voids its
 //! claims, but keeps its losses and the durable end of each partition. The next flush or checkpoint that finds space writes a new
-//! file. An open or a change of topics can drop the seal. For `open` and `close`, the last 16 files of the reserve do not count.
+//! file. For `open` and `close`, the last 16 files of the reserve do not count.
 //!
 //! If the file lacks a loss, a log was truncated, or the disk refuses the rename, the file is emptied instead, except for the
 //! known losses. A checkpoint moves the accepted ones to its first frame, so that keeping them needs no write. If a copy-on-write
 //! file system refuses the write of other ones, the call fails, unless all are below their log start offsets.
 //!
-//! After a crash in that state, only its indexes reveal the missing first segment of a topic with a retention limit. It
-//! counts as expired if the manifest is complete and the disk has refused even an empty `kseg-topics.changes`.
+//! After a crash in that state, only its indexes reveal the missing first segment of a topic with a retention limit.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,7 +27,7 @@ use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, write_al
 use kseg_journal::Mark;
 
 use super::codec::{self, HEADER_LEN};
-use super::{Accepted, Change, JOURNALLED_MAX, Manifest, Stored};
+use super::{Accepted, Change, Close, JOURNALLED_MAX, Manifest, Stored};
 use crate::error::{Error, Result};
 use crate::file_limits;
 use crate::own_files::{MANIFEST, OUTDATED_MANIFEST};
@@ -38,9 +37,6 @@ use crate::sync::Mutex;
 const GROWTH_AT_SYNC: u64 = 256 << 10;
 /// The growth at which any change does so, in a directory without checkpoints.
 const GROWTH_MAX: u64 = 16 << 20;
-/// The growth beyond a new snapshot that a shutdown leaves in the file.
-const GROWTH_AT_CLOSE: u64 = 4 << 10;
-
 /// The zeros that follow the frames of a directory without a reserve, so that a full disk does not refuse the next claims.
 const SPARE_BYTES: u64 = 16 << 10;
 
@@ -73,6 +69,12 @@ struct State {
     file: Option<Arc<dyn RawFile>>,
     /// Whether `kseg-manifest.outdated` may exist.
     has_outdated_file: bool,
+    /// The position of the record of a close, while the file has one.
+    close_at: Option<u64>,
+    /// Whether a sync has shown that the durable file has no such record.
+    is_durably_open: bool,
+    /// Whether this writer has only [extended](Manifest::is_extended_by) the claims, and has not synced them.
+    has_only_grown: bool,
     is_closed: bool,
 }
 
@@ -86,18 +88,24 @@ impl ManifestWriter {
     /// Continues the manifest in `root`. Does no I/O.
     ///
     /// Unless the last shutdown `was_clean`, the first sync replaces the file, whose end may be only in the page cache.
+    /// A closed store stays closed until [`reopen`](Self::reopen).
     pub fn new(backend: Arc<dyn Backend>, root: &Path, stored: Stored, was_clean: bool) -> Self {
         let len = stored.len.filter(|_| was_clean && !stored.has_outdated_file);
+        // The close of a store need not have synced the file.
+        let is_durable = len.is_some() && !stored.manifest.is_store;
         let state = State {
             manifest: Arc::unwrap_or_clone(stored.manifest),
             sequence: stored.sequence,
-            synced: len.map(|_| stored.sequence),
+            synced: is_durable.then_some(stored.sequence),
             len,
             snapshot_len: len.unwrap_or(0),
-            spare_end: 0,
+            spare_end: stored.close_bytes.as_ref().map_or(0, |bytes| bytes.end),
             front_losses: stored.front_losses,
             file: None,
             has_outdated_file: stored.has_outdated_file,
+            close_at: stored.close_bytes.map(|bytes| bytes.start),
+            is_durably_open: false,
+            has_only_grown: true,
             is_closed: false,
         };
         ManifestWriter {
@@ -125,9 +133,81 @@ impl ManifestWriter {
         read(&self.state.lock().manifest)
     }
 
-    /// Returns the sequence number for a seal, unless the manifest of this store has never been stored.
-    pub(crate) fn seal(&self) -> Option<u64> {
+    /// Returns a sequence number that the manifest of a store has durably reached, if this writer has synced it.
+    pub(crate) fn durable_sequence(&self) -> Option<u64> {
         self.state.lock().synced.filter(|_| self.is_store)
+    }
+
+    /// Returns whether this writer has only extended the claims, and the file has all of them.
+    pub(crate) fn has_only_grown(&self) -> bool {
+        let state = self.state.lock();
+        state.has_only_grown && state.len.is_some() && !self.has_lost_file(&state)
+    }
+
+    /// Removes the record of a close without a sync, so that other processes see an open store. This needs no space.
+    pub(crate) fn reopen(&self) -> Result<()> {
+        let mut state = self.state.lock();
+        state.manifest.close = None;
+        let Some(position) = state.close_at.take() else { return Ok(()) };
+
+        let file = self.file(&mut state)?;
+        // A file that lacks changes keeps its own mark.
+        let progress = state.len.map(|_| codec::progress_frame(state.sequence, &state.manifest));
+        let frame = progress.filter(|frame| !frame.is_empty()).unwrap_or_else(|| vec![0; HEADER_LEN]);
+        match write_all(&*file, position, Bytes::from(frame).into()) {
+            Err(error) if error.verdict() == Verdict::NoSpace => {
+                state.spare_end = 0;
+                file.submit(Op::SetLen { len: position }).wait().result?;
+            }
+            written => _ = written?,
+        }
+        Ok(())
+    }
+
+    /// Returns whether a power loss cannot bring back the record of a close.
+    pub(crate) fn is_durably_open(&self) -> bool {
+        self.state.lock().is_durably_open
+    }
+
+    /// Makes [`reopen`](Self::reopen) durable, unless it is. On a full disk, the file can still lack other changes.
+    pub(crate) fn sync_reopening(&self) -> Result<()> {
+        if !self.is_store || self.is_durably_open() {
+            return Ok(());
+        }
+
+        self.sync_if_space()?;
+        if !self.is_durably_open() && self.backend.names().stat(&self.path)?.is_some() {
+            let _syncing = self.syncing.lock();
+            self.backend.names().sync_file(&self.path)?;
+        }
+        self.state.lock().is_durably_open = true;
+        Ok(())
+    }
+
+    /// Ends the file with `close`, and the `mark` of the journal if that is spent. Returns `false` if the disk is too full.
+    ///
+    /// The record is synced, unless the claims [have only grown](Self::has_only_grown).
+    pub(crate) fn record_close(&self, close: Close, mark: Option<Mark>) -> Result<bool> {
+        let mut state = self.state.lock();
+        if close.is_journal_spent {
+            state.manifest.drop_journal();
+            state.manifest.journal = mark;
+        }
+        state.manifest.close = Some(close);
+
+        let written = match state.len {
+            Some(_) => self.append(&mut state, Vec::new()),
+            None => self.replace(&mut state),
+        };
+        match written {
+            Err(error) if error.verdict() == Verdict::NoSpace => return Ok(false),
+            written => written?,
+        }
+
+        if let (Some(file), false) = (&state.file, state.has_only_grown) {
+            sync_file(&**file)?;
+        }
+        Ok(true)
     }
 
     /// Writes changes without a sync, so that they survive the end of the process.
@@ -139,7 +219,10 @@ impl ManifestWriter {
         for change in changes {
             let len = body.len();
             codec::put_change(&mut body, &change);
-            if !state.manifest.apply(change) {
+            let is_extension = state.manifest.is_extended_by(&change);
+            if state.manifest.apply(change) {
+                state.has_only_grown &= is_extension;
+            } else {
                 body.truncate(len);
             }
         }
@@ -194,8 +277,9 @@ impl ManifestWriter {
         if state.is_closed {
             return Err(Error::Closed { dir: self.path.clone() });
         }
-        let is_lost = |file| check_name(self.backend.names(), file, &self.path).is_err();
-        if state.len.is_none() || state.file.as_deref().is_some_and(is_lost) {
+        state.has_only_grown = false;
+
+        if state.len.is_none() || self.has_lost_file(&state) {
             return Ok(self.replace(&mut state)?);
         }
         if state.has_grown_by(GROWTH_AT_SYNC) {
@@ -212,7 +296,10 @@ impl ManifestWriter {
 
         let mut state = self.state.lock();
         match &synced {
-            Ok(()) => state.synced = state.synced.max(sequence),
+            Ok(()) => {
+                state.synced = state.synced.max(sequence);
+                state.is_durably_open = state.manifest.close.is_none();
+            }
             Err(_) => state.len = None,
         }
         Ok(synced?)
@@ -255,21 +342,19 @@ impl ManifestWriter {
         if is_current || state.is_closed || state.len.is_none() {
             return Ok(());
         }
-        match self.replace_if_space(&mut state) {
-            Err(error) if error.verdict() == Verdict::NoSpace => Ok(()),
-            replaced => Ok(replaced?),
-        }
+        self.replace_if_space(&mut state).or_else(ignore_full_disk)
     }
 
-    /// Makes the next sync replace the file if it has grown by [`GROWTH_AT_CLOSE`], or ends with an old progress frame.
-    pub(crate) fn compact(&self) {
+    /// Replaces the file with a snapshot, so that damage cannot remove only its last changes. On a full disk, it stays in use.
+    pub(crate) fn compact(&self) -> Result<()> {
+        let syncing = self.syncing.lock();
         let mut state = self.state.lock();
-        let Some(file) = &state.file else { return };
-
-        let len_max = codec::encode_with_losses(u64::MAX, &state.manifest).len() as u64 + GROWTH_AT_CLOSE;
-        if state.len > Some(len_max) || state.len != file.len().ok() {
-            state.len = None;
+        if state.len > Some(state.snapshot_len) && !state.is_closed {
+            self.replace_if_space(&mut state).or_else(ignore_full_disk)?;
         }
+        drop((state, syncing));
+
+        self.sync_if_space()
     }
 
     /// Closes the file. Another process may own it from now on.
@@ -278,6 +363,11 @@ impl ManifestWriter {
         let mut state = self.state.lock();
         state.is_closed = true;
         state.file = None;
+    }
+
+    /// Returns whether another program has removed or replaced the open file.
+    fn has_lost_file(&self, state: &State) -> bool {
+        state.file.as_deref().is_some_and(|file| check_name(self.backend.names(), file, &self.path).is_err())
     }
 
     fn file(&self, state: &mut State) -> Result<Arc<dyn RawFile>, IoError> {
@@ -298,6 +388,7 @@ impl ManifestWriter {
         let written_end = len + frames.len() as u64;
         write_all(&*self.file(state)?, len, Bytes::from(frames).into())?;
         state.len = Some(end);
+        state.close_at = state.manifest.close.map(|_| end);
 
         self.extend_spare_space(state, written_end);
         Ok(())
@@ -322,11 +413,18 @@ impl ManifestWriter {
         state.file = None;
         state.sequence = state.sequence.saturating_add(1);
 
-        let bytes = codec::encode_with_losses(state.sequence, &state.manifest);
+        state.has_only_grown = false;
+        let mut bytes = codec::encode_with_losses(state.sequence, &state.manifest);
+        let snapshot_len = bytes.len() as u64;
+        if state.manifest.close.is_some() {
+            bytes.extend(codec::progress_frame(state.sequence, &state.manifest));
+        }
         file_limits::MANIFEST.replace(self.backend.names(), &self.path, &bytes)?;
 
         state.front_losses = state.manifest.accepted.clone();
-        state.snapshot_len = bytes.len() as u64;
+        state.snapshot_len = snapshot_len;
+        state.close_at = state.manifest.close.map(|_| snapshot_len);
+        state.is_durably_open = state.close_at.is_none();
         state.len = Some(state.snapshot_len);
         state.spare_end = 0;
         state.synced = Some(state.sequence);
@@ -444,6 +542,10 @@ impl ManifestWriter {
     }
 }
 
+fn ignore_full_disk(error: IoError) -> Result<()> {
+    if error.verdict() == Verdict::NoSpace { Ok(()) } else { Err(error.into()) }
+}
+
 fn warn_if_failed(written: Result<(), IoError>) {
     if let Err(error) = written {
         tracing::warn!(%error, "cannot update the manifest; the next checkpoint tries again");
@@ -531,7 +633,10 @@ mod tests {
     fn the_file_stays_in_use_if_there_is_no_space_to_replace_it() {
         let disk = disk_with_losses();
         let writer = open(&disk, &[Call::Replace]);
-        writer.record([Change::ResumePoints(vec![0; 2 * GROWTH_AT_SYNC as usize].into())]);
+        writer.record([Change::ResumePoint(
+            (kseg_format::Uuid::ZERO, 0),
+            vec![0; 2 * GROWTH_AT_SYNC as usize].into(),
+        )]);
 
         for topic in ["c", "d"] {
             writer.record([accept(topic)]);

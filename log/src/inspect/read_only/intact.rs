@@ -39,8 +39,6 @@ pub(super) struct Evidence {
     pub(super) segments: Arc<SegmentSet>,
     pub(super) topic_id: Option<Uuid>,
     has_writer: bool,
-    /// The file that seals the manifest of an open store.
-    seal: Stamp,
     /// The shared files and, without a writer, the active segment. `None` unless all are settled.
     stamps: Option<Vec<Stamp>>,
 }
@@ -57,12 +55,11 @@ impl Evidence {
         let segments = Layout::default().current_set(partition, final_claim).ok()?;
 
         let has_writer = dir_lock::is_locked(backend.names(), root);
-        let seal = Stamp::of(backend, &root.join(TOPIC_CHANGES)).ok()?;
         let mut stamps = settled_stamps(backend, root, &SHARED_FILES);
         if !has_writer && let Some(active) = segments.segments.last() {
             stamps.as_mut()?.push(Stamp::settled(backend, &active.path)?);
         }
-        Some(Evidence { segments, topic_id: partition.topic_id(), has_writer, seal, stamps })
+        Some(Evidence { segments, topic_id: partition.topic_id(), has_writer, stamps })
     }
 }
 
@@ -98,8 +95,7 @@ impl Intact {
         let known = &self.evidence;
         let is_same_log = Arc::ptr_eq(&known.segments, &now.segments)
             && known.topic_id == now.topic_id
-            && known.has_writer == now.has_writer
-            && known.seal.is_continued_by(&now.seal);
+            && known.has_writer == now.has_writer;
         if !is_same_log {
             return None;
         }

@@ -172,7 +172,7 @@ impl Summary {
         if files.is_empty() {
             return Ok(None);
         }
-        if DirSnapshot::load(backend, root).is_ok_and(|snapshot| snapshot.has_foreign_journal()) {
+        if DirSnapshot::load(backend, root).is_ok_and(|snapshot| snapshot.ignores_journal()) {
             return Ok(None);
         }
 
@@ -402,7 +402,7 @@ pub(super) fn check_needed_frame(
 
     check(backend, folder)?;
     // A clean shutdown since the poll has moved the change to the folder.
-    if !kseg_journal::exists(backend, &root)? {
+    if !matches!(Summary::of(backend, &root), Ok(Some(_))) {
         return Err(ReadError::Changed { path: root });
     }
     Ok(())

@@ -18,7 +18,7 @@
 //! | A snapshot with producers | `kseg-state` shows that the log had none at its offset, so the copy had no file to replace it |
 //! | `kseg-log-start`, or a `kseg-state` in a data directory | Its log start is higher than the record's, and neither the first segment nor the leader epochs confirm it |
 //! | The files of an unfinished swap | The segments meet their claim, because a clean close leaves no swap |
-//! | Pending records | A segment is left over too, the log has no topic id, or its directory has the files of another run |
+//! | Pending records | A segment is left over too, the log has no topic id, or its closed store is a copy |
 //!
 //! [`copied`](super::snapshot::copied) has the rules for the folders and the shared files of a data directory.
 

@@ -280,7 +280,7 @@ pub(crate) fn before_first_segment(
 
 /// Returns the offset below which the files in `folder` show a deletion, which the manifest may lack.
 ///
-/// `kseg trim` of an earlier release keeps the seal, and damage can remove the last frames of the manifest.
+/// `kseg trim` of an earlier release did not update the manifest, and damage can remove the last frames of the manifest.
 fn end_of_deletions(backend: &dyn Backend, folder: &Path, layout: &Layout) -> Result<Offset> {
     // The leader epochs also start late after the loss of their file, but only a deletion removes the indexes too.
     let first = layout.segments.first().map_or(Offset::ZERO, |first| first.base);
@@ -484,6 +484,10 @@ impl DirSnapshot {
 
     /// Returns the loss of the journal, which can affect any partition.
     pub fn journal_loss(&self, backend: &dyn Backend) -> Result<Option<Loss>> {
+        if self.has_spent_journal {
+            return Ok(None);
+        }
+
         // A running store writes its manifest again.
         if self.may_have_had_journal && !dir_lock::is_locked(backend.names(), self.root()) {
             return self.journal_loss_without_manifest(backend);

@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Offset, Timestamp};
 use kseg_io_backends::Backend;
 use kseg_segment::{FileKind, Suffix, file_name};
@@ -12,7 +11,7 @@ use super::event::{ReadError, ReadWarning};
 use super::journal::locate;
 use super::left_over::is_start_vouched;
 use super::partition::Partition;
-use super::snapshot::DirSnapshot;
+use super::snapshot::{DirSnapshot, is_closed_dir};
 use super::tail::JournalView;
 use crate::error::{Error, Result};
 use crate::files::offloaded::Offloaded;
@@ -58,7 +57,7 @@ fn vouched_start(backend: &dyn Backend, folder: &Path, state: Option<LogState>) 
 
     // The record of the close comes first, because an open sets the files aside before it removes that evidence.
     let mut closed = match locate(folder) {
-        Some((root, id)) if size(root.join(CleanShutdown::FILE_NAME))?.is_some() => {
+        Some((root, id)) if is_closed_dir(backend, &root)? => {
             // Other checks report an unreadable manifest.
             let claim = DirSnapshot::load(backend, &root).ok().and_then(|snapshot| snapshot.final_claim(&id));
             claim.map(|claim| claim.offsets.start)

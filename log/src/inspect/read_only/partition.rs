@@ -23,7 +23,7 @@ use super::lone::own_cleaned_end;
 use super::losses::{Loss, LossKind, REMEDY, first_epoch_start};
 use super::offloaded::stored_log_start;
 use super::scanner::Scanner;
-use super::snapshot::{DirSnapshot, Stamp, log_start};
+use super::snapshot::{DirSnapshot, Stamp, is_closed_dir, log_start};
 use super::tail::{JournalView, Loaded, Polled};
 use crate::error::Error;
 use crate::files::dir_lock;
@@ -35,7 +35,7 @@ use crate::inspect::gap;
 use crate::inspect::rolling::is_rolling_log;
 use crate::kafka::config::{ConfigResolver, ConfigSources};
 use crate::kafka::topic_name::parse_dir_name;
-use crate::own_files::{LOG_START, MANIFEST, PENDING, TOPIC_CHANGES};
+use crate::own_files::{LOG_START, MANIFEST, PENDING};
 
 /// The log start offset that the checkpoint and the manifest give.
 #[derive(Clone, Debug, Default)]
@@ -255,7 +255,7 @@ impl Partition {
 
     fn is_closed(&self) -> Result<bool, Error> {
         let Some((parent, _)) = &self.parent else { return Ok(false) };
-        Ok(self.backend.names().stat(&parent.join(CleanShutdown::FILE_NAME))?.is_some())
+        is_closed_dir(&*self.backend, parent)
     }
 
     /// Returns the highest stored log start offset, a warning if a file that stores one is unreadable, and the claim that
@@ -319,8 +319,8 @@ impl Partition {
         stamps.extend(settled_stamps(backend, &self.dir, &[LEADER_EPOCHS, LOG_START])?);
 
         // A writer changes the manifest with each commit. It also records a new start in the folder or the journal.
-        if self.is_closed().ok()? || !dir_lock::is_locked(backend.names(), parent) {
-            stamps.extend(settled_stamps(backend, parent, &[TOPIC_CHANGES, MANIFEST])?);
+        if stamps[0].exists() || !dir_lock::is_locked(backend.names(), parent) {
+            stamps.extend(settled_stamps(backend, parent, &[MANIFEST])?);
         }
         Some(stamps)
     }

@@ -17,8 +17,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Entry, IoError};
+use kseg_journal::internal::Ending;
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use self::files::Files;
@@ -28,8 +30,10 @@ pub use self::stamp::Stamp;
 use crate::error::Result;
 use crate::files::config::topic_changes::ChangeLog;
 use crate::files::config::topics_file::{Topic, Topics};
-use crate::files::manifest::{Condition, CopyManifest, PartitionClaim, Stored};
+use crate::files::dir_lock;
+use crate::files::manifest::{Condition, CopyManifest, PartitionClaim, Stored, Visitor};
 use crate::kafka::topic_name::DirKind;
+use crate::own_files::STATE;
 use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 
@@ -48,9 +52,13 @@ pub struct DirSnapshot {
     /// The manifest, without the claims that another writer may have made false.
     pub stored: Stored,
     state: DirState,
+    /// Whether Kafka's marker shows a clean shutdown.
+    has_marker: bool,
+    /// Whether the store was closed, and its segments have all records of its journal.
+    pub has_spent_journal: bool,
     /// Whether a store that was not closed has lost the only evidence of whether it had a journal.
     pub(crate) may_have_had_journal: bool,
-    /// Whether claims come from Kafka's checkpoints if the manifest has no seal.
+    /// Whether claims come from Kafka's checkpoints if the manifest's do not apply.
     infers: bool,
     /// The names of the folders that are [left over](copied).
     left_over_folders: Arc<BTreeSet<String>>,
@@ -98,7 +106,7 @@ impl DirSnapshot {
     /// Returns the current state of `root`. Reads only the files that have changed since the process last did so.
     ///
     /// # Errors
-    /// Fails if the manifest or its seal is unreadable, or if a later release has written the directory.
+    /// Fails if the manifest is unreadable, or if a later release has written the directory.
     pub fn load(backend: &dyn Backend, root: &Path) -> Result<DirSnapshot> {
         let root = if root.as_os_str().is_empty() { Path::new(".") } else { root };
         let snapshot = match DirSnapshot::latest(root) {
@@ -152,23 +160,15 @@ impl DirSnapshot {
         if self.infers { snapshot.assume_store(backend) } else { Ok(snapshot) }
     }
 
-    /// Treats the directory as a store. Without a seal, the claims come from Kafka's checkpoints.
+    /// Treats the directory as a store. Unless the manifest's claims apply, they come from Kafka's checkpoints.
     pub fn assume_store(mut self, backend: &dyn Backend) -> Result<DirSnapshot> {
         self.infers = true;
         if self.stored.condition == Condition::Current {
             return Ok(self);
         }
 
-        // A seal that did not fit leaves its file, which can also have a torn line or changes of topics. Another writer
-        // would have removed that file.
-        let has_manifest = self.stored.condition == Condition::Visited;
-        let has_seal_file = self.files.changes.get()?.is_some_and(|file| file.is_empty() || has_manifest);
-        let was_full = self.stored.condition == Condition::Cleared || has_seal_file;
-        let recorded = if was_full && !self.stored.condition.is_damaged() {
-            self.offsets_before_full_disk()?
-        } else {
-            BTreeMap::new()
-        };
+        let was_full = self.stored.condition == Condition::Cleared;
+        let recorded = self.recorded_offsets(backend)?;
         let claims = self.infer_claims(&recorded, |partition| {
             list_bases(backend, &self.root().join(partition.to_string()), self.is_closed(), was_full)
         })?;
@@ -181,6 +181,26 @@ impl DirSnapshot {
         Ok(self)
     }
 
+    /// Returns the offsets that each partition had when a full disk, or the visit of a log to another one, took the claims.
+    ///
+    /// Like Kafka's checkpoints, they show which records were durable, but not which ones were deleted since.
+    pub(crate) fn recorded_offsets(
+        &self,
+        backend: &dyn Backend,
+    ) -> Result<BTreeMap<TopicPartition, Range<Offset>>> {
+        let is_visited = self.stored.manifest.visitor == Some(Visitor::Log);
+        if self.is_closed() || !(is_visited || self.stored.condition == Condition::Cleared) {
+            return Ok(BTreeMap::new());
+        }
+
+        let mut offsets = self.outdated_offsets()?;
+        if is_visited {
+            let state = |partition: &TopicPartition| self.root().join(partition.to_string()).join(STATE);
+            offsets.retain(|partition, _| matches!(backend.names().stat(&state(partition)), Ok(None)));
+        }
+        Ok(offsets)
+    }
+
     /// Calls [`assume_store`](Self::assume_store) if the directory is known to be a store.
     pub fn infer_if_store(self, backend: &dyn Backend) -> Result<DirSnapshot> {
         if self.stored.manifest.is_store { self.assume_store(backend) } else { Ok(self) }
@@ -191,8 +211,18 @@ impl DirSnapshot {
         let mut files = Files { root: root.to_owned(), ..Files::default() };
         drop(files.refresh(backend));
 
-        let state = if files.marker.stamp.exists() { DirState::Closed } else { DirState::Open };
-        DirSnapshot { files: Arc::new(files), state, ..DirSnapshot::default() }
+        let has_marker = files.marker.stamp.exists();
+        let state = if has_marker || files.ending == Some(Ending::AtMark) {
+            DirState::Closed
+        } else {
+            DirState::Open
+        };
+        DirSnapshot { files: Arc::new(files), state, has_marker, ..DirSnapshot::default() }
+    }
+
+    /// Returns the manifest, which is then not shared with the files.
+    pub(crate) fn into_stored(self) -> Stored {
+        self.stored
     }
 
     pub fn root(&self) -> &Path {
@@ -213,14 +243,26 @@ impl DirSnapshot {
         self.files.entries()
     }
 
-    /// Returns the contents of the clean shutdown marker.
-    pub(crate) fn marker(&self) -> Option<&[u8]> {
-        self.files.marker.get().unwrap_or_default()
+    /// Returns the broker epoch of the last clean shutdown.
+    pub(crate) fn broker_epoch(&self) -> Option<i64> {
+        match self.files.marker.get().unwrap_or_default() {
+            Some(marker) if self.has_marker => CleanShutdown::parse(marker).broker_epoch,
+            _ => self.stored.manifest.close?.broker_epoch,
+        }
+    }
+
+    /// Returns the identity of the directory.
+    pub(crate) fn identity(&self) -> Option<u64> {
+        self.files.listing.stamp.identity()
     }
 
     /// Returns whether no writer has opened or closed the directory between this snapshot and a `later` one.
-    pub fn has_same_marker(&self, later: &DirSnapshot) -> bool {
-        self.files.marker.stamp == later.files.marker.stamp
+    pub fn has_same_close(&self, later: &DirSnapshot) -> bool {
+        let stamps = |snapshot: &DirSnapshot| {
+            let Files { marker, manifest, .. } = &*snapshot.files;
+            (marker.stamp, snapshot.stored.manifest.close.map(|_| manifest.stamp))
+        };
+        stamps(self) == stamps(later)
     }
 
     /// Returns whether no writer has claimed or logged a change of the topic `name` before a `later` snapshot.
@@ -248,9 +290,9 @@ impl DirSnapshot {
         rules::valid_topics(&self.files)
     }
 
-    /// Returns the state of `kseg-topics.changes`.
-    pub(crate) fn change_log(&self) -> Result<ChangeLog> {
-        Ok(self.files.topics()?.1.clone())
+    /// Returns whether `kseg-topics.json` lacks changes that `kseg-topics.changes` has.
+    pub(crate) fn has_topic_changes(&self) -> Result<bool> {
+        Ok(self.files.topics()?.1.has_lines())
     }
 
     /// Returns the entries of one of Kafka's checkpoints of offsets. A missing file has none.
@@ -324,6 +366,17 @@ impl DirSnapshot {
     }
 }
 
+/// Returns whether the directory `root` was shut down cleanly. Reads the manifest only if no writer changes it.
+pub fn is_closed_dir(backend: &dyn Backend, root: &Path) -> Result<bool> {
+    if backend.names().stat(&root.join(CleanShutdown::FILE_NAME))?.is_some() {
+        return Ok(true);
+    }
+
+    // Every reader loads the snapshot too, and reports its errors.
+    Ok(!dir_lock::is_locked(backend.names(), root)
+        && DirSnapshot::load(backend, root).is_ok_and(|snapshot| snapshot.is_closed()))
+}
+
 /// The base offsets that the file names of a partition reveal. A lost segment leaves its indexes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bases {
@@ -335,7 +388,7 @@ struct Bases {
 
 /// Lists the files in `folder`.
 ///
-/// If the disk `was_full`, the store itself has dropped its claims or its seal.
+/// If the disk `was_full`, the store itself has dropped its claims.
 fn list_bases(backend: &dyn Backend, folder: &Path, is_closed: bool, was_full: bool) -> Result<Bases> {
     let entries = match backend.names().list_names(folder) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Vec::new(),

@@ -12,8 +12,11 @@ use super::resolved::Settings;
 use super::{BrokerConfig, ClusterMetadata};
 use crate::error::{Error, Result, refuse_newer};
 use crate::file_limits;
-use crate::files::config::hidden_encodings::{has_own_broker_epoch, seal_in_marker};
+use crate::files::legacy;
 use crate::kafka::topic_name::CLUSTER_METADATA_TOPIC;
+
+/// A field of the clean shutdown marker. Kafka ignores unknown fields.
+const OWN_EPOCH_FIELD: &str = "ksegEpoch";
 
 /// Configuration sources outside a data directory.
 #[derive(Clone, Debug, Default)]
@@ -76,8 +79,18 @@ pub(crate) fn is_broker_dir(has: impl Fn(&str) -> Result<bool>, marker: Option<&
     }
     let marker = marker.unwrap_or_default();
     let has_epoch = CleanShutdown::parse(marker).broker_epoch.is_some_and(|epoch| epoch >= 0);
-    // No broker writes a seal. One changed bit can remove the sign from a store's epoch of -1.
-    Ok(has_epoch && !has_own_broker_epoch(marker) && seal_in_marker(marker).is_none())
+    let is_own = || {
+        serde_json::from_slice::<serde_json::Value>(marker).is_ok_and(|json| json[OWN_EPOCH_FIELD] == true)
+    };
+    // One changed bit can remove the sign from a store's epoch of -1.
+    Ok(has_epoch && !is_own() && !legacy::is_sealed_marker(marker))
+}
+
+/// Adds the field which shows that the broker epoch in a `marker` is from a program other than Kafka.
+pub(crate) fn claim_broker_epoch(marker: &mut Vec<u8>) {
+    let last = marker.pop();
+    debug_assert_eq!(last, Some(b'}'), "the marker is a JSON object");
+    marker.extend(format!(",\"{OWN_EPOCH_FIELD}\":true}}").into_bytes());
 }
 
 impl BrokerSources {

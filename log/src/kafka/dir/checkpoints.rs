@@ -25,7 +25,7 @@ pub(crate) type Offsets = BTreeMap<TopicPartition, Offset>;
 pub(crate) struct CheckpointedOffsets {
     pub(crate) recovery_points: Offsets,
     pub(super) log_starts: Offsets,
-    pub(super) high_watermarks: Offsets,
+    pub(crate) high_watermarks: Offsets,
 }
 
 impl CheckpointedOffsets {
@@ -128,20 +128,32 @@ impl DirInner {
     /// Registers a call and writes the named checkpoints.
     pub(crate) fn checkpoint(&self, which: &[&str]) -> Result<()> {
         let _call = self.serve()?;
-        self.write_checkpoints(which)?;
-
-        // A full disk may have left a store without its seal.
-        self.track_health(hooks::seal_manifest(self, &mut self.config.lock()))
+        self.write_checkpoints(which)
     }
 
-    /// Writes the named checkpoints.
+    /// Returns whether the stored checkpoints of the open logs are right, except for recovery points that are too low.
+    pub(super) fn checkpoints_only_lag(&self) -> bool {
+        let mut now = CheckpointedOffsets::default();
+        for (partition, log) in self.open_logs() {
+            now.update(partition, &log);
+        }
+
+        let starts = now.advanced(LOG_STARTS);
+        let [points, stored_starts, _] = &self.checkpoints.lock().0;
+        now.recovery_points.iter().all(|(partition, point)| {
+            points.stored.get(partition) <= Some(point)
+                && stored_starts.stored.get(partition) == starts.get(partition)
+        })
+    }
+
+    /// Writes the named checkpoints. A store omits that of the high watermarks, unless a replica has opened it.
     pub(crate) fn write_checkpoints(&self, which: &[&str]) -> Result<()> {
-        self.write_checkpoints_with(which, &[])
-    }
+        let mut which = which.to_vec();
+        which.retain(|&name| name != HIGH_WATERMARKS || hooks::stores_watermarks(self));
+        if which.is_empty() {
+            return Ok(());
+        }
 
-    /// Writes the named checkpoints. The caller's next sync of the directory makes the `lagging` ones durable, if their
-    /// offsets have only grown. Until then a power loss leaves the old offsets, which are still true.
-    pub(super) fn write_checkpoints_with(&self, which: &[&str], lagging: &[&str]) -> Result<()> {
         self.shared.health.check()?;
         let mut files = self.checkpoints.lock();
         let mut now = self.marks.lock().clone();
@@ -166,8 +178,6 @@ impl DirInner {
             files.0.iter_mut().filter(|one| which.contains(&one.name))
         {
             let (offsets, advanced) = (now.of(name), now.advanced(name));
-            let has_grown = advanced != *stored
-                && stored.iter().all(|(partition, old)| advanced.get(partition) >= Some(old));
             // A failed write may have replaced the file.
             for (partition, &offset) in &advanced {
                 let highest = stored.entry(partition.clone()).or_default();
@@ -182,13 +192,9 @@ impl DirInner {
                 }
             };
             if !is_current {
-                let may_lag = has_grown && lagging.contains(name);
                 *is_durable = false;
-                self.track_health(match may_lag {
-                    true => file.write_before_sync(names, offsets),
-                    false => file.write(names, offsets.iter().map(|(p, &o)| (p, o))),
-                })?;
-                *is_durable = !may_lag;
+                self.track_health(file.write(names, offsets.iter().map(|(p, &o)| (p, o))))?;
+                *is_durable = true;
             }
             *stored = advanced;
         }

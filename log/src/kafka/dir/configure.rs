@@ -168,7 +168,6 @@ impl DirInner {
         self.write_entries(config, &names)?;
 
         hooks::after_changing_topics(self, config, &names);
-        self.background_errors.note("manifest", self.track_health(hooks::seal_manifest(self, config)));
         Ok(())
     }
 
@@ -186,7 +185,6 @@ impl DirInner {
     pub(super) fn merge_topic_changes(&self) -> Result<()> {
         let mut config = self.config.lock();
         let ConfigResolver { topics, change_log, saved, .. } = &mut *config;
-        change_log.is_removable = !self.is_only_copy() && !hooks::is_store(self);
         change_log.merge(&*self.options.backend, &self.path, topics, saved)?;
 
         hooks::after_changing_topics(self, &config, &[]);
@@ -196,11 +194,11 @@ impl DirInner {
     /// Writes `kseg-topics.json` even without topics, so that a copy of the closed directory replaces any later ones.
     pub(super) fn ensure_topics_file(&self) -> Result<()> {
         let mut config = self.config.lock();
-        let ConfigResolver { topics, change_log, .. } = &mut *config;
+        let ConfigResolver { topics, change_log, saved, .. } = &mut *config;
         if !self.is_only_copy() || change_log.has_topics_file() || !topics.0.is_empty() {
             return Ok(());
         }
-        change_log.create_topics_file(&*self.options.backend, &self.path, topics)
+        change_log.rewrite_if_space(&*self.options.backend, &self.path, topics, saved)
     }
 
     pub(crate) fn save_config(&self, change: impl FnOnce(&mut ConfigResolver)) -> Result<()> {

@@ -28,7 +28,7 @@
 //! ```text
 //! lock the directory; read the format version, the manifest and the checkpoints
 //!   |
-//! remove the clean shutdown marker
+//! remove the clean shutdown marker, or the manifest's record of a close
 //!   |
 //! replay the journal --------------+
 //!   |                              |      for each partition:
@@ -84,6 +84,8 @@ pub(crate) struct Opening {
     pub(crate) keeps_manifest: bool,
     /// Whether standalone logs with the names of partitions can be opened, as the tool does on request.
     pub(crate) visits_standalone_logs: bool,
+    /// Whether a replica's open gives a store a checkpoint of high watermarks. The tool only continues one.
+    pub(crate) starts_watermarks: bool,
 }
 
 impl Opening {
@@ -93,6 +95,7 @@ impl Opening {
             recovery: options.resolve(mode),
             keeps_manifest: mode.is_only_copy(),
             visits_standalone_logs: false,
+            starts_watermarks: true,
         }
     }
 }
@@ -166,16 +169,17 @@ impl LogDir {
             snapshot = DirSnapshot::read(&*options.backend, path)?;
         }
         let standalone = StandaloneLogs::find(&*options.backend, &snapshot, opening.visits_standalone_logs)?;
-        let marker = snapshot.marker().map(<[u8]>::to_vec);
-        let clean = marker.is_some() || !has_partitions(snapshot.entries()?);
-        if marker.is_none() {
+        let (is_closed, broker_epoch) = (snapshot.is_closed(), snapshot.broker_epoch());
+        let clean = is_closed || !has_partitions(snapshot.entries()?);
+        if !is_closed {
             names.sync_ancestors(path)?;
             kseg_segment::internal::finish_evictions(&*options.backend, path)?;
         }
         let found_deletions = topic_deletion::markers(snapshot.entries()?);
-        let (checkpoints, marks) = Checkpoints::read(names, path, marker.is_some())?;
+        let (checkpoints, mut marks) = Checkpoints::read(names, path, is_closed)?;
 
         let store = hooks::StoreFiles::read(&*options.backend, path, snapshot, opening)?;
+        store.complete(&mut marks);
         let known_id = |partition: &TopicPartition| store.known_id(partition);
         let mut config = ConfigResolver::with_known_ids(
             &*options.backend,
@@ -209,7 +213,7 @@ impl LogDir {
             stopped: Mutex::new(None),
             path: path.to_path_buf(),
             clean,
-            marker: CleanShutdown::parse(&marker.unwrap_or_default()),
+            broker_epoch,
             logs: Mutex::new(BTreeMap::new()),
             futures: Mutex::new(BTreeMap::new()),
             opening: Mutex::new(BTreeMap::new()),
@@ -313,7 +317,9 @@ impl LockedDir {
         hooks::check_dir(&dir, repair)?;
         dir.config.lock().check_unique_ids(&dir.path)?;
         warnings.into_iter().for_each(|warning| dir.warn(warning));
+        hooks::before_changing_dir(&dir)?;
         let mut entries = dir.options.backend.names().list_names(&dir.path)?;
+        let had_marker = entries.iter().any(|entry| entry.name == CleanShutdown::FILE_NAME);
         if !is_broker_dir {
             dir.normalize_folder_names(&mut entries)?;
         }
@@ -343,11 +349,12 @@ impl LockedDir {
             };
             dir.marks.lock().retain(|partition| exists(&partition.topic));
         }
-        hooks::before_removing_marker(&dir)?;
         // From here on, the next open recovers unless a clean shutdown happens first.
-        let had_marker = dir.options.backend.names().remove(&dir.path.join(CleanShutdown::FILE_NAME))?;
-        // A killed process may have removed the marker, replaced a checkpoint or created the seal's file without a sync.
-        if had_marker || !dir.clean || dir.config.lock().change_log.exists() {
+        if had_marker {
+            dir.options.backend.names().remove(&dir.path.join(CleanShutdown::FILE_NAME))?;
+        }
+        // A killed process may have removed the marker or replaced a checkpoint without a sync.
+        if had_marker || !dir.clean {
             dir.options.backend.names().sync_dir(&dir.path)?;
         }
         let path = dir.path.display();

@@ -46,8 +46,9 @@ pub struct LogDirOptions {
     /// The size limit of the journal, through which [`LogDir::commit`](crate::LogDir::commit) syncs many logs at once. The
     /// journal also takes at most an eighth of the free disk space. 0 turns it off.
     ///
-    /// The first commit creates the journal, and a clean shutdown removes it. After a crash, every open replays it. A journal
-    /// implies `sync_before_roll`. Default: `None`, which is 64 MiB without replicas, and 0 for a replica.
+    /// The first commit creates the journal, and a replica's clean shutdown removes it. Without replicas, its files stay, even if
+    /// it is off. After a crash, every open replays it. A journal implies `sync_before_roll`.
+    /// Default: `None`, which is 64 MiB without replicas, and 0 for a replica.
     pub journal_bytes: Option<u64>,
     /// The approximate limit on the bytes that a recovery of the whole directory checks, whatever the size of the segments.
     ///

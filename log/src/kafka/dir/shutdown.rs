@@ -15,8 +15,8 @@ use tracing::warn;
 use super::{DirInner, LogDir};
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
-use crate::files::config::hidden_encodings::{claim_broker_epoch, marker_bytes};
 use crate::files::dir_lock::LOCK;
+use crate::kafka::config::claim_broker_epoch;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
 use crate::kafka::partition::producer_tracking::discard_unsaved;
@@ -28,7 +28,7 @@ use crate::sync::{Mutex, for_each};
 pub struct ShutdownReport {
     /// The logs that failed to close, with their errors. Any failure prevents the clean shutdown marker.
     pub failed: Vec<(TopicPartition, Error)>,
-    /// Whether the clean shutdown marker was written.
+    /// Whether the clean shutdown was recorded: in Kafka's marker, or in the manifest of a directory without replicas.
     pub clean: bool,
 }
 
@@ -38,7 +38,8 @@ impl LogDir {
     /// 1. Waits for calls in progress on other threads.
     /// 2. Flushes all open logs with concurrent syncs, and closes them on
     ///    [`shutdown_threads`](crate::LogDirOptions::shutdown_threads) threads.
-    /// 3. Removes the journal, writes the checkpoints and then the clean shutdown marker.
+    /// 3. Empties the journal, writes the checkpoints and then records the clean shutdown. Without replicas, a short run that has
+    ///    only appended skips the first two steps.
     /// 4. Releases the lock.
     ///
     /// If the previous shutdown was unclean, the marker is written only if every partition has since been
@@ -189,34 +190,53 @@ impl DirInner {
         if let Some((_, error)) = report.failed.first() {
             warn!(dir = %self.path.display(), %error, "some records stay in the journal until the next open");
         }
-        hooks::after_closing_logs(self, report.failed.is_empty(), points, &logs)?;
-        // A store's manifest has the ends of its logs, so these two files can share the marker's sync.
-        let is_sealed = self.clean && self.is_only_copy() && hooks::manifest_seal(self).is_some();
-        let lagging: &[_] = if is_sealed { &[RECOVERY_POINTS, HIGH_WATERMARKS] } else { &[] };
-        self.write_checkpoints_with(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS], lagging)?;
-        self.ensure_topics_file()?;
-        self.merge_topic_changes()?;
+        let is_written = report.failed.is_empty();
+        let is_short =
+            hooks::after_closing_logs(self, points, &logs)? && is_written && self.checkpoints_only_lag();
+        if !is_short {
+            self.write_shared_files(is_written)?;
+        }
+
         let is_open = |partition: &TopicPartition| {
             logs.binary_search_by(|(open, _)| open.cmp(partition)).is_ok()
                 || hooks::needs_no_recovery(self, partition)
         };
         let all_opened = || Ok::<_, Error>(self.partitions()?.iter().all(is_open));
-        let names = self.options.backend.names();
         if self.clean || all_opened()? {
-            let mut marker = marker_bytes(&CleanShutdown { broker_epoch }, hooks::manifest_seal(self));
-            // The next open would take the epoch for a sign of Kafka, and stop all cleanup.
-            if broker_epoch.is_some_and(|epoch| epoch >= 0) && !self.is_broker_dir {
-                claim_broker_epoch(&mut marker);
-            }
-            names.write(&self.path.join(CleanShutdown::FILE_NAME), &marker, true)?;
-            self.config.lock().change_log.remove_seal(&*self.options.backend, &self.path)?;
-            names.sync_dir(&self.path)?;
-            report.clean = true;
+            report.clean = match hooks::is_store(self) {
+                true => hooks::record_close(self, is_written, broker_epoch)?,
+                false => self.write_marker(broker_epoch).map(|()| true)?,
+            };
         }
+
         // Like Kafka, remove a broker's file before releasing its lock. The others keep it, so that they open on a full disk.
         if self.is_broker_dir && !self.is_only_copy() {
-            names.remove(&self.path.join(LOCK))?;
+            self.options.backend.names().remove(&self.path.join(LOCK))?;
         }
         Ok(report)
+    }
+
+    /// Brings the files that the closed logs share up to date. The journal is emptied if all of its records `are_written`.
+    fn write_shared_files(&self, are_written: bool) -> Result<()> {
+        if are_written {
+            hooks::empty_journal(self)?;
+        }
+        self.ensure_topics_file()?;
+        self.merge_topic_changes()?;
+
+        hooks::before_last_checkpoint(self)?;
+        self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])
+    }
+
+    fn write_marker(&self, broker_epoch: Option<i64>) -> Result<()> {
+        let mut marker = CleanShutdown { broker_epoch }.to_bytes();
+        // The next open would take the epoch for a sign of Kafka, and stop all cleanup.
+        if broker_epoch.is_some_and(|epoch| epoch >= 0) && !self.is_broker_dir {
+            claim_broker_epoch(&mut marker);
+        }
+
+        let names = self.options.backend.names();
+        names.write(&self.path.join(CleanShutdown::FILE_NAME), &marker, true)?;
+        Ok(names.sync_dir(&self.path)?)
     }
 }

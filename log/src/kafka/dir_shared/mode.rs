@@ -16,7 +16,7 @@
 //! Two rules differ, because a standalone log has a state file in place of a manifest and Kafka's checkpoints:
 //!
 //! - Only in a directory does an open remove the indexes before the first segment. A standalone log may need them to find a loss.
-//! - Only a standalone log omits all empty snapshots, and lets the indexes of its active segment lag. A broker trusts a closed directory.
+//! - Only a standalone log omits all empty snapshots. A broker that recovers a directory starts from them.
 
 /// The role of a log's files. It decides what recovery may remove, and what commits a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,8 @@
 //!
 //! # Detecting a clean shutdown
 //!
-//! A `LogDir` uses the `.kafka_cleanshutdown` marker. A standalone log uses its `kseg-state` file, provided that the last segment still has
+//! A store uses its manifest, and a replica's `LogDir` the `.kafka_cleanshutdown` marker.
+//! A standalone log uses its `kseg-state` file, provided that the last segment still has
 //! the recorded size. Without that file, it recovers from the recovery point in its data directory's checkpoint. Without either, it checks
 //! all segments, or only the last one if a producer snapshot within that segment shows that the log was closed before.
 //!
@@ -290,11 +291,10 @@ impl Log {
             refuse_data_dir(dir, &entries)?;
         }
         prepare_folder(&*options.backend, dir, owner, &entries)?;
+        let visitor = if owner == Owner::Log { hooks::Visitor::Log } else { hooks::Visitor::Other };
         let takeover = match visited {
-            Some(root) if owner == Owner::Log && mode.protect_durable => {
-                hooks::Takeover::begin(&*options.backend, root, &partition)?
-            }
-            _ => None,
+            Some(root) => hooks::Takeover::begin(&*options.backend, root, &partition, mode.protect_durable)?,
+            None => None,
         };
 
         let (claims_clean, given_start) = (options.clean, options.log_start_offset);
@@ -374,7 +374,7 @@ impl Log {
         hooks::after_load(&mut log, mode).inspect_err(|_| log.abandon())?;
         log.save_settings().inspect_err(|_| log.abandon())?;
         if let Some(takeover) = takeover {
-            takeover.finish(&*log.inner.reader_backend).inspect_err(|_| log.abandon())?;
+            takeover.finish(&*log.inner.reader_backend, visitor).inspect_err(|_| log.abandon())?;
         }
         if log.inner.shared.is_some() {
             log.inner.active()?.suspend();

@@ -145,6 +145,7 @@ impl Recorder {
 
     /// Prepares for a new segment. A full disk leaves that to the next flush.
     pub(super) fn before_roll(&self, log: &Inner) -> Result<()> {
+        hooks::before_change(log)?;
         log.tolerate_full_disk(self.withdraw_close(log))
     }
 
@@ -193,6 +194,7 @@ impl Recorder {
     /// Durably stores the deletion of the records below `offset` in the start file.
     pub(super) fn store_deletion(&self, log: &Inner, offset: Offset) -> Result<()> {
         if Some(offset) > self.start.offset() {
+            hooks::before_change(log)?;
             self.withdraw_close(log)?;
         }
         self.start.raise(log, offset)
@@ -200,6 +202,7 @@ impl Recorder {
 
     /// Works like [`store_deletion`](Self::store_deletion) with the disk space of the obsolete file `spare`.
     pub(super) fn store_deletion_in(&self, log: &Inner, spare: &Path, offset: Offset) -> Result<()> {
+        hooks::before_change(log)?;
         self.start.raise_in(log, spare, offset)
     }
 
@@ -218,6 +221,8 @@ impl Recorder {
         if let Some(state) = self.evidence() {
             state.withdraw_deleted(log)?;
         }
+
+        hooks::before_change(log)?;
 
         // The start file is evidence too, so a queue needs no further sync.
         let needs_sync = self.start.offset() < Some(log.marks().log_start);

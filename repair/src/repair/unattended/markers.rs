@@ -26,7 +26,7 @@ impl Markers {
         if self.possible == damaged && self.durable == damaged {
             return Ok(());
         }
-        RepairLog(log).check_usable()?;
+        RepairLog(log).begin_change()?;
         let backend = log.backend();
 
         self.durable.retain(|base| damaged.contains(base));

@@ -4,9 +4,9 @@
 
 use std::path::PathBuf;
 
-use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{BatchHeader, LeaderEpoch, Offset, Timestamp};
 use kseg_log::internal::files::{EPOCH_JUMP_MAX, LogState, SegmentClaim, UnsyncedRoll};
+use kseg_log::internal::inspect::is_closed_dir;
 use kseg_log::internal::inspect::{BufferedFile, Result, field, is_claimed};
 use kseg_segment::{FileKind, Suffix, file_name};
 
@@ -118,10 +118,7 @@ impl Walk<'_> {
         let Some(folder) = self.scanner.path().parent() else { return false };
         match LogState::read(self.backend, folder) {
             Ok(Some(own)) => own.is_closed_at(Offset::new(self.base), self.size()),
-            _ => matches!(
-                self.backend.names().stat(&folder.with_file_name(CleanShutdown::FILE_NAME)),
-                Ok(Some(_))
-            ),
+            _ => folder.parent().is_some_and(|root| is_closed_dir(self.backend, root).unwrap_or(false)),
         }
     }
 

@@ -9,7 +9,7 @@ use std::mem;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kseg_log::internal::store::{SHARED_BYTES_MAX, StoreDir, Until};
+use kseg_log::internal::store::{SHARED_BYTES_MAX, StoreDir};
 use kseg_log::runtime::Scheduler;
 
 use super::atomic::GROUP_BYTES_MAX;
@@ -54,8 +54,6 @@ struct State {
     /// Whether the pool has a job for the listed commits.
     has_job: bool,
     timer_armed: bool,
-    /// Whether the next group goes to its segment if it has only one commit.
-    may_skip_journal: bool,
     /// The leader takes it during its group.
     lone: LoneWriter,
     /// Whether the last group had many queues and was slow.
@@ -92,11 +90,6 @@ impl Committer {
             atomic_queues: Mutex::default(),
             unflushed: Unflushed::default(),
         })
-    }
-
-    /// Lets a single first commit go to its segment. A program that then closes the store never creates the journal.
-    pub(crate) fn skip_journal_once(&self) {
-        self.state.lock().may_skip_journal = true;
     }
 
     /// Adds `bytes` to the size of the atomic commits. Returns `false` instead if that would exceed their limit.
@@ -202,18 +195,13 @@ impl Committer {
         state.crowded = if is_crowded { CROWD_GROUPS } else { state.crowded.saturating_sub(1) };
         let capacity = state.listed.len();
         let listed = mem::replace(&mut state.listed, Vec::with_capacity(capacity));
-        let is_alone = mem::take(&mut state.may_skip_journal) && listed.len() == 1;
         let mut lone = mem::take(&mut state.lone);
         drop(state);
 
         let listed: Vec<_> = listed.into_iter().filter_map(|queue| queue.upgrade()).collect();
         let mut atomic = Vec::new();
-        let skips_journal = is_alone && self.atomic_queues.lock().is_empty();
-        let route = if skips_journal { Route::Segment(Until::Durable) } else { Route::Journal(&self.dir) };
-        let mut group = Group::new(route, listed.len());
-        if !skips_journal {
-            self.take_atomic(&mut atomic, &mut group);
-        }
+        let mut group = Group::new(Route::Journal(&self.dir), listed.len());
+        self.take_atomic(&mut atomic, &mut group);
         for queue in &listed {
             take_listed(queue, &mut group);
         }

@@ -46,8 +46,7 @@ fn backup_is_updated_after_a_crash_at_any_call_of_a_check() {
             for loss in [Loss::Nothing, Loss::Random(call)] {
                 let crashed: Arc<dyn Backend> = Arc::new(disk.after(loss));
                 // A clean close does not sync an index that got no entry, and the simulated disk can tear it.
-                let is_closed =
-                    crashed.names().stat("/backup/.kafka_cleanshutdown".as_ref()).unwrap().is_some();
+                let is_closed = crate::shutdown::is_closed(&*crashed, "/backup");
                 if is_closed && matches!(loss, Loss::Random(_)) {
                     continue;
                 }

@@ -57,7 +57,7 @@ fn new_consumers_leave_enough_of_the_reserve_for_a_deletion() {
         assert_eq!(open(opened).unwrap_err().kind(), ErrorKind::DiskFull);
         open(0).unwrap().next_batch(100).unwrap().commit().unwrap();
         store.close().unwrap();
-        let _ = fs::remove_file(disk.path("store/.kafka_cleanshutdown"));
+        crate::shutdown::forget_close(&*real_backend(), disk.path("store"));
         disk.fill();
 
         let store = disk.open(real_backend());

@@ -8,7 +8,7 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_repair::Repair;
 use kseg_store::{Durability, Error, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
-use super::{ROOT, SMALL, has_journal, losses};
+use super::{ROOT, SMALL, has_frames, losses};
 use crate::disk_full::keep_in_journal;
 use crate::sweep::{simulated_disk, sweep, sweep_copies};
 use crate::topics::{builder, eventually, first, memory, offsets, open, simulated, with_fixed_schedule};
@@ -166,7 +166,7 @@ fn a_closed_store_has_its_deletions_in_the_files_of_kafka() {
     store.close().unwrap();
 
     let starts = disk.names().read("/data/log-start-offset-checkpoint".as_ref(), 100).unwrap().unwrap();
-    assert_eq!((&starts[..], has_journal(&*disk)), (&b"0\n1\njobs 0 3\n"[..], false));
+    assert_eq!((&starts[..], has_frames(&*disk)), (&b"0\n1\njobs 0 3\n"[..], false));
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn a_deletion_waits_with_the_records_of_a_lost_segment() {
         let store = open(disk.clone());
         assert_eq!(store.topic("jobs").unwrap_err().kind(), ErrorKind::Corrupt);
         store.close().unwrap();
-        assert!(!has_journal(&*disk));
+        assert!(!has_frames(&*disk));
 
         disk.names().create_dir_all(segment.parent().unwrap()).unwrap();
         disk.names().write(segment, &bytes, true).unwrap();
@@ -298,7 +298,7 @@ fn a_checkpoint_keeps_a_deletion_that_it_cannot_store() {
 
         assert!(faulty.fired() > 0 && !has_start_file(&*disk, "jobs"));
         assert_eq!(offsets(&partition(&open(Arc::new(disk.after(Loss::Everything))), "jobs")), [3, 4]);
-        assert!(store.close().is_err() && has_journal(&*disk));
+        assert!(store.close().is_err() && has_frames(&*disk));
         assert_eq!(offsets(&partition(&open(disk), "jobs")), [3, 4]);
     });
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_store::{Ack, Partition, Record, Result, Store, TopicConfig};
 
-use super::{ROOT, has_journal};
+use super::{ROOT, has_frames, has_journal};
 use crate::topics::{builder, open, settle, with_fixed_schedule};
 
 fn partitions(store: &Store) -> Vec<Partition> {
@@ -44,14 +44,14 @@ fn appends_to_several_partitions_share_one_sync() {
 }
 
 #[test]
-fn a_clean_close_leaves_no_journal() {
+fn the_close_of_a_first_run_empties_the_journal() {
     with_fixed_schedule(|| {
         let disk = Arc::new(PowerLoss::new());
         let store = open(disk.clone());
         let partitions = partitions(&store);
         start_journal(&*disk, &partitions);
         store.close().unwrap();
-        assert!(!has_journal(&disk.after(Loss::Everything)));
+        assert!(!has_frames(&*disk));
         assert_eq!(ends(&disk), [partitions[0].end_offset(); 3]);
     });
 }

@@ -14,7 +14,7 @@ use kseg_store::{
     TopicConfig,
 };
 
-use super::{ROOT, SMALL, cut_files, has_journal, losses};
+use super::{ROOT, SMALL, cut_files, has_frames, losses};
 use crate::read::{offsets, open, open_with};
 use crate::real_files;
 use crate::sample::{is_full, size};
@@ -284,7 +284,7 @@ fn records_that_do_not_fit_in_their_segment_stay_readable_until_they_do() {
         store.close().unwrap();
         drop((store, partition));
         for has_space in [false, false, true] {
-            assert!(has_journal(&*disk));
+            assert!(has_frames(&*disk));
             let (store, partition) = open(faulty.clone(), TopicConfig::new());
             assert_eq!(all(partition.read_all()), expected(20));
             assert_eq!(append(&partition, 1).unwrap_err().kind(), ErrorKind::DiskFull);
@@ -297,7 +297,7 @@ fn records_that_do_not_fit_in_their_segment_stay_readable_until_they_do() {
             assert_eq!(all(recovered.read_all()), expected(20 + u64::from(has_space)));
             store.close().unwrap();
         }
-        assert!(!has_journal(&*disk));
+        assert!(!has_frames(&*disk));
     });
 }
 

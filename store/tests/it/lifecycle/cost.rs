@@ -17,11 +17,11 @@ fn run(disk: &Arc<Metered>, topic: &str) {
 }
 
 #[test]
-fn a_run_with_one_append_takes_nine_syncs() {
+fn a_run_with_one_append_takes_two_syncs() {
     with_fixed_schedule(|| {
         let disk = Arc::new(Metered::new(memory()));
         run(&disk, "t");
-        // A later timestamp adds an entry to the time index, which takes a sync.
+        // A later timestamp adds an entry to the time index, which needs no sync.
         wait_for_clock(Duration::from_millis(1));
         run(&disk, "t");
 
@@ -32,17 +32,18 @@ fn a_run_with_one_append_takes_nine_syncs() {
         };
         let tallies = disk.tallies();
         let syncs: u64 = tallies.iter().map(|((call, _), tally)| syncs_of(*call) * tally.calls).sum();
-        assert_eq!(syncs, 9, "{tallies:?}");
+        assert_eq!(syncs, 2, "{tallies:?}");
     });
 }
 
 #[test]
 fn short_runs_keep_the_manifest_small() {
     let disk = Arc::new(Metered::new(memory()));
-    for _ in 0..80 {
+    for _ in 0..140 {
         run(&disk, "t");
         let manifest = disk.names().stat("/data/kseg-manifest".as_ref()).unwrap().unwrap();
-        assert!(manifest.len < 4500, "{manifest:?}");
+        // Each run adds a claim, until the 63rd replaces the file.
+        assert!(manifest.len < 500 + 63 * 110, "{manifest:?}");
     }
 }
 

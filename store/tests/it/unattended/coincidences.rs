@@ -287,9 +287,7 @@ fn unclaimed_jobs(journal_size: u64) -> Arc<PowerLoss> {
     append(&first(&store, "jobs"), 3);
 
     let disk = Arc::new(disk.after(Loss::Everything));
-    for name in ["/data/kseg-manifest", "/data/kseg-topics.changes"] {
-        disk.names().remove(name.as_ref()).unwrap();
-    }
+    crate::shutdown::remove_manifest(&*disk, ROOT);
     disk
 }
 

@@ -11,16 +11,17 @@ use kseg_repair::{Repair, Verifier};
 use kseg_store::ErrorKind;
 
 use super::*;
+use crate::shutdown::visit;
 use crate::topics::{settle, with_fixed_schedule};
 
 const TOPICS: &str = "/data/kseg-topics.json";
 const MANIFEST: &str = "/data/kseg-manifest";
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Returns a crashed copy of the closed store, as an open on a full disk leaves it: its manifest has no seal.
-fn unsealed(disk: &PowerLoss) -> Arc<PowerLoss> {
+/// Returns a copy of the closed store in which a broker was killed, so that the claims of its manifest do not apply.
+fn visited(disk: &PowerLoss) -> Arc<PowerLoss> {
     let disk = killed(disk);
-    disk.names().remove("/data/.kafka_cleanshutdown".as_ref()).unwrap();
+    visit(&*disk, ROOT);
     disk
 }
 
@@ -44,10 +45,10 @@ fn a_recovery_that_fails_on_a_full_disk_hides_no_loss() {
             });
             let full = Arc::new(full);
 
-            // The second open finds no seal, and empties the manifest.
+            // The second open finds a visit, and empties the manifest.
             for _ in 0..2 {
                 drop(builder(full.clone()).self_repair(true).open(ROOT));
-                disk.names().remove("/data/kseg-topics.changes".as_ref()).unwrap();
+                visit(&*disk, ROOT);
             }
 
             let store = open_repairing(&killed(&disk));
@@ -72,7 +73,7 @@ fn a_disk_that_refuses_overwrites_erases_no_accepted_loss() {
     let disk = closed_store(rolling(), |store| drop(first(store, "other")));
     let lost = remove_segment(&disk, 1);
     open_repairing(&disk).close().unwrap();
-    let disk = unsealed(&disk);
+    let disk = visited(&disk);
 
     let store = builder(without_space_for_the_manifest(&disk)).open(ROOT).unwrap();
     store.delete_topic("other").unwrap();
@@ -88,7 +89,7 @@ fn a_full_disk_erases_no_loss_since_the_last_checkpoint() {
         let lost = remove_segment(&disk, 1);
         let _store = open_repairing(&disk);
         let disk = killed(&disk);
-        disk.names().remove("/data/kseg-topics.changes".as_ref()).unwrap();
+        visit(&*disk, ROOT);
 
         let without_renames = without_space_for_the_manifest(&disk);
         without_renames.inject(Fault::on(Call::Rename).always().error(Fault::ENOSPC));
@@ -143,7 +144,7 @@ fn a_lost_only_segment_is_reported_without_any_checkpoint() {
         first(store, "jobs").delete_before(39).unwrap();
         store.run_maintenance().unwrap();
     });
-    let disk = unsealed(&disk);
+    let disk = killed(&disk);
     let [(segment, _)] = &files(&*disk, "/data/jobs-0", ".log")[..] else { panic!("several segments") };
     let base: u64 = segment.file_stem().unwrap().to_str().unwrap().parse().unwrap();
 
@@ -151,6 +152,7 @@ fn a_lost_only_segment_is_reported_without_any_checkpoint() {
     for path in checkpoints.chain([segment.clone(), "/data/jobs-0/kseg-log-start".into()]) {
         disk.names().remove(&path).unwrap();
     }
+    visit(&*disk, ROOT);
     let store = open_repairing(&disk);
 
     assert!(base > 0 && first(&store, "jobs").end_offset() >= base, "the log restarted below {base}");
@@ -195,7 +197,7 @@ fn a_repair_after_retention_on_a_full_disk_leaves_no_finding() {
         store.close().unwrap();
 
         // The deletion has emptied the manifest, and could not update the epochs.
-        let disk = unsealed(&disk);
+        let disk = visited(&disk);
         let manifest = disk.names().read(MANIFEST.as_ref(), u64::MAX).unwrap().unwrap();
         disk.names().write(MANIFEST.as_ref(), &manifest[..16], true).unwrap();
         disk.names().write(epochs, &earlier, true).unwrap();
@@ -209,7 +211,7 @@ fn a_repair_after_retention_on_a_full_disk_leaves_no_finding() {
 
 #[test]
 fn a_changed_limit_is_reported_without_the_claims_of_the_manifest() {
-    let disk = unsealed(&closed_store(TopicConfig::new().retention(DAY), |_| {}));
+    let disk = visited(&closed_store(TopicConfig::new().retention(DAY), |_| {}));
     let text = String::from_utf8(disk.names().read(TOPICS.as_ref(), u64::MAX).unwrap().unwrap()).unwrap();
     disk.names().write(TOPICS.as_ref(), text.replace("86400000", "06400000").as_bytes(), true).unwrap();
 
@@ -255,7 +257,7 @@ fn an_interrupted_recovery_from_a_failed_sync_needs_no_remount() {
 
 #[test]
 fn a_repair_does_not_report_expired_records_as_lost() {
-    let disk = unsealed(&closed_store(rolling().retention(DAY), |_| {}));
+    let disk = visited(&closed_store(rolling().retention(DAY), |_| {}));
     let (last, _) = files(&*disk, "/data/jobs-0", ".log").pop().unwrap();
     let base = last.file_stem().unwrap().to_str().unwrap().parse().unwrap();
 
@@ -302,7 +304,7 @@ fn an_append_that_lacks_a_descriptor_is_stored_only_if_it_succeeds() {
 fn verify_accepts_the_unwritten_snapshot_of_a_store_on_a_full_disk() {
     let disk = closed_store(rolling(), |_| {});
     let faulty = Arc::new(Faulty::new(disk.clone()));
-    faulty.inject(Fault::on(Call::Write).under("/data/kseg-topics.changes").always().error(Fault::ENOSPC));
+    faulty.inject(Fault::on(Call::Write).under("/data/kseg-manifest").always().error(Fault::ENOSPC));
     let _store = builder(faulty).open(ROOT).unwrap();
 
     disk.names().write("/data/jobs-0/00000000000000000040.snapshot".as_ref(), &[], false).unwrap();
@@ -328,7 +330,7 @@ fn a_failed_open_keeps_the_positions() {
         first(store, "jobs").save_position("reader", 7).unwrap();
         first(store, "new");
     });
-    let disk = unsealed(&disk);
+    let disk = visited(&disk);
     disk.names().remove_dir_all("/data/new-0".as_ref()).unwrap();
 
     // A full disk fails only the topic.
@@ -344,7 +346,7 @@ fn a_failed_open_keeps_the_positions() {
 
 #[test]
 fn indexes_reveal_a_lost_first_segment_without_the_manifest() {
-    let closed = unsealed(&closed_store(rolling().retention(DAY), |_| {}));
+    let closed = visited(&closed_store(rolling().retention(DAY), |_| {}));
     // A full disk leaves only the header.
     let manifest = closed.names().read(MANIFEST.as_ref(), u64::MAX).unwrap().unwrap();
     let clear = |disk: &PowerLoss| disk.names().write(MANIFEST.as_ref(), &manifest[..16], true).unwrap();
@@ -370,7 +372,7 @@ fn indexes_reveal_a_lost_first_segment_without_the_manifest() {
 
 #[test]
 fn indexes_reveal_an_emptied_compacted_segment_without_the_manifest() {
-    let disk = unsealed(&closed_store(rolling().compacted(true), |_| {}));
+    let disk = visited(&closed_store(rolling().compacted(true), |_| {}));
     let lost = remove_segment(&disk, 0);
     disk.names().write(FIRST_SEGMENT.as_ref(), &[], true).unwrap();
 
@@ -378,10 +380,10 @@ fn indexes_reveal_an_emptied_compacted_segment_without_the_manifest() {
 }
 
 #[test]
-fn indexes_reveal_a_lost_first_segment_if_the_seal_did_not_fit() {
+fn a_lost_first_segment_is_found_after_an_open_on_a_full_disk() {
     let disk = closed_store(rolling().retention(DAY), |_| {});
     let faulty = Arc::new(Faulty::new(disk.clone()));
-    faulty.inject(Fault::on(Call::Write).under("/data/kseg-topics.changes").always().error(Fault::ENOSPC));
+    faulty.inject(Fault::on(Call::Write).under("/data/kseg-manifest").always().error(Fault::ENOSPC));
     let _store = builder(faulty).open(ROOT).unwrap();
 
     for loss in [Loss::Nothing, Loss::Everything] {
@@ -471,7 +473,7 @@ fn a_repair_keeps_a_last_batch_that_was_appended_during_a_flush() {
 
 #[test]
 fn a_lookup_reports_lost_records_before_an_empty_last_segment() {
-    let disk = unsealed(&closed_store(TopicConfig::new(), |_| ()));
+    let disk = visited(&closed_store(TopicConfig::new(), |_| ()));
     for (path, _) in files(&*disk, "/data/jobs-0", "index") {
         disk.names().remove(&path).unwrap();
     }

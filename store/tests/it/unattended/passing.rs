@@ -177,7 +177,7 @@ fn a_topic_whose_creation_failed_at_first_survives_a_power_loss() {
 fn a_store_that_was_opened_on_a_full_disk_detects_losses_again() {
     let disk = closed_store(rolling(), |_| {});
     let faulty = Arc::new(Faulty::new(disk.clone()));
-    faulty.inject(Fault::on(Call::Write).under("/data/kseg-topics.changes").always().error(Fault::ENOSPC));
+    faulty.inject(Fault::on(Call::Write).under("/data/kseg-manifest").always().error(Fault::ENOSPC));
     let store = builder(faulty.clone()).open(ROOT).unwrap();
     assert!(faulty.fired() > 0);
     faulty.clear();
@@ -186,7 +186,7 @@ fn a_store_that_was_opened_on_a_full_disk_detects_losses_again() {
     store.run_maintenance().unwrap();
     append(&first(&store, "jobs"), 1);
 
-    // Only a sealed manifest reveals a lost journal.
+    // Only a current manifest reveals a lost journal.
     let crashed = killed(&disk);
     for (path, _) in files(&*crashed, ROOT, "kseg-journal.") {
         crashed.names().remove(&path).unwrap();

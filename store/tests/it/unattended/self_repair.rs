@@ -372,9 +372,7 @@ fn a_changed_topic_id_is_restored_without_the_manifest() {
 fn a_changed_last_base_offset_is_found_without_the_manifest() {
     let disk = closed_store(TopicConfig::new(), |_| {});
     flip(&disk, 39, 6);
-    for file in ["/data/kseg-manifest", "/data/.kafka_cleanshutdown"] {
-        disk.names().remove(file.as_ref()).unwrap();
-    }
+    disk.names().remove("/data/kseg-manifest".as_ref()).unwrap();
 
     let jobs = first(&open_repairing(&disk), "jobs");
     assert_eq!(append(&jobs, 1), 40);
@@ -515,16 +513,16 @@ fn an_open_reports_the_first_batch_of_an_unclaimed_lost_segment() {
 }
 
 #[test]
-fn a_store_opens_after_any_changed_bit_of_its_shutdown_marker() {
-    let path = Path::new("/data/.kafka_cleanshutdown");
+fn a_store_opens_after_any_changed_bit_of_the_record_of_its_close() {
+    let path = Path::new("/data/kseg-manifest");
     let closed = closed_store(TopicConfig::new(), |_| {});
-    let marker = closed.names().read(path, u64::MAX).unwrap().unwrap();
-    let sign = marker.iter().position(|&byte| byte == b'-').unwrap();
+    let manifest = closed.names().read(path, u64::MAX).unwrap().unwrap();
+    let record = crate::shutdown::progress_frame(&manifest)..manifest.len();
 
-    for position in crate::sample::size(sign..sign + 1, 0..marker.len()) {
+    for position in crate::sample::size(record.end - 9..record.end - 8, record) {
         for bit in 0..8 {
             let disk = killed(&closed);
-            let mut changed = marker.clone();
+            let mut changed = manifest.clone();
             changed[position] ^= 1 << bit;
             disk.names().write(path, &changed, true).unwrap();
 

@@ -9,8 +9,6 @@ use super::*;
 use crate::sweep::sweep_copies;
 use crate::topics::{DAY, simulated};
 
-const SEAL_FILE: &str = "/data/kseg-topics.changes";
-
 /// Wraps `disk`, so that the calls that need a descriptor fail while their `count` is in `failing`.
 fn short_of_descriptors(disk: Arc<PowerLoss>, count: Arc<AtomicU64>, failing: Range<u64>) -> Arc<Faulty> {
     use Call::{List, Open, ReadFile, Replace, SyncDir, SyncFile, WriteFile};
@@ -243,8 +241,8 @@ fn a_changed_bit_on_a_full_disk_is_not_dropped_as_a_torn_write() {
     });
 }
 
-/// Runs a store whose seal does not fit. Its manifest fits only after the open if it `starts_full`.
-fn run_without_seal(disk: &Arc<PowerLoss>, starts_full: bool) -> Result<()> {
+/// Changes a setting of a store. Its manifest fits only after the open if it `starts_full`.
+fn run_with_change(disk: &Arc<PowerLoss>, starts_full: bool) -> Result<()> {
     let faulty = Arc::new(Faulty::new(disk.clone()));
     let refuse = |path: &str| {
         for call in [Call::Write, Call::Replace] {
@@ -252,31 +250,29 @@ fn run_without_seal(disk: &Arc<PowerLoss>, starts_full: bool) -> Result<()> {
         }
     };
 
-    refuse(SEAL_FILE);
     if starts_full {
         refuse("/data/kseg-manifest");
     }
     let store = builder(faulty.clone()).open(ROOT)?;
 
     faulty.clear();
-    refuse(SEAL_FILE);
     store.topic_with("jobs", TopicConfig::new().retention(2 * DAY))?;
     store.close()
 }
 
 #[test]
-fn a_first_segment_that_is_lost_without_a_seal_is_not_expired() {
+fn a_first_segment_that_is_lost_after_a_full_disk_is_not_expired() {
     simulated(|| {
         for starts_full in [false, true] {
             let closed = closed_store(rolling().retention(DAY), |_| {});
             if starts_full {
-                // A shutdown without space for the manifest leaves no seal.
-                closed.names().write("/data/.kafka_cleanshutdown".as_ref(), &[], true).unwrap();
+                // The open must then void the claims.
+                crate::shutdown::ignore_manifest(&*closed, ROOT);
             }
 
             sweep_copies(&closed, 2, |disk, point| {
                 disk.cut_at(disk.calls() + point);
-                let result = run_without_seal(&disk, starts_full);
+                let result = run_with_change(&disk, starts_full);
                 assert!(result.is_ok() || disk.is_off(), "{result:?}");
 
                 for loss in [Loss::Nothing, Loss::Everything] {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::inspect::read_only::snapshot::copied::has_left_over_journal;
+use crate::inspect::read_only::snapshot::DirSnapshot;
 use kseg_format::{Batch, Offset, Uuid};
 use kseg_io_backends::{Backend, IoError};
 use kseg_journal::Event;
@@ -39,7 +39,8 @@ impl Backlog {
 
     /// Adds the entries of the journal in `root`.
     pub fn read_journal(&mut self, backend: &dyn Backend, root: &Path) -> Result<(), IoError> {
-        if has_left_over_journal(backend, root)? {
+        // Every reader loads the snapshot too, and reports its errors.
+        if DirSnapshot::load(backend, root).is_ok_and(|snapshot| snapshot.ignores_journal()) {
             return Ok(());
         }
 

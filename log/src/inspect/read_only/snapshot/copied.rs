@@ -2,7 +2,7 @@
 //!
 //! | Entry | Is left over if |
 //! |---|---|
-//! | The journal, `kseg-topics.changes`, and the files of unfinished deletions and replays | They are from another run than the one that the marker has ended |
+//! | The journal, `kseg-topics.changes`, and the files of unfinished deletions and replays | They are from another run than the one that the close has ended |
 //! | A partition's folder | The closed state does not list it, and it was there when a copy replaced that state |
 //! | The folder of a registered partition | The closed state has never opened it, and it has had records |
 //!
@@ -19,15 +19,14 @@ use kseg_format::checkpoint::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Backend, IoError, Stat};
-use kseg_journal::internal::{CLAIM_NAME, FILE_NAMES};
+use kseg_journal::internal::{CLAIM_NAME, Ending, FILE_NAMES};
 
 use super::files::Files;
 use super::rules::valid_topics;
 use super::{DirSnapshot, DirState, Folder, FolderState, Stamp};
 use crate::error::{Error, Result};
-use crate::files::config::seal;
-use crate::files::config::topic_changes::ChangeLog;
-use crate::files::manifest::{Condition, CopyManifest, Manifest, PartitionClaim, Stored, TopicClaim};
+use crate::files::legacy::Sealed;
+use crate::files::manifest::{Condition, Manifest, PartitionClaim, Stored, TopicClaim, modified_ns};
 use crate::files::partition_metadata::read_topic_id;
 use crate::inspect::read_only::lone::has_own_checkpoint;
 use crate::inspect::read_only::losses::list;
@@ -35,22 +34,31 @@ use crate::kafka::config::is_broker_dir;
 use crate::kafka::topic_name::DirKind;
 use crate::own_files::{BACKUP_MANIFEST, PENDING_PREFIX, TOPIC_CHANGES, deletion_marker, removal_marker};
 
-/// Returns whether a directory with a final manifest has the files of an open store, which its shutdown has not written.
-///
-/// An interrupted open or shutdown leaves `kseg-topics.changes` too, but nothing that contradicts the manifest.
+/// Returns whether a closed store has the `kseg-topics.changes` of another run. Its own would not contradict the manifest.
 pub(super) fn has_other_run(files: &Files, stored: &Stored) -> Result<bool> {
-    let Some(changes) = files.changes.get()? else { return Ok(false) };
-    let manifest = &stored.manifest;
+    let sealed = Sealed { marker: files.marker.get()?, changes: files.changes.get()? };
+    if sealed.changes.is_none() {
+        return Ok(false);
+    }
 
-    let has_later_seal = ChangeLog::parse_seal(changes) > Some(stored.sequence);
-    let has_journal = manifest.journal.is_none() && FILE_NAMES.iter().any(|name| files.has(name));
+    let manifest = &stored.manifest;
     let has_other_topics = files.topics().is_ok_and(|(topics, log)| {
         let is_claimed =
             |(name, topic)| matches!(manifest.topics.get(name), Some(TopicClaim::Exact(own)) if own == topic);
         let is_same = topics.0.len() == manifest.topics.len() && topics.0.iter().all(is_claimed);
-        !is_same && manifest.outdated_topics.is_none() && log.outdated_checksum().is_some()
+        !is_same && manifest.outdated_topics.is_none() && log.has_lines()
     });
-    Ok(has_later_seal || has_journal || has_other_topics || has_deletion(files, manifest))
+    Ok(has_other_topics
+        || sealed.has_other_run(files.listing.stamp.identity())
+        || has_unclaimed_frames(files, manifest)
+        || has_deletion(files, manifest))
+}
+
+/// Returns whether a closed store has a journal that may have frames, although `manifest` has no mark of it.
+fn has_unclaimed_frames(files: &Files, manifest: &Manifest) -> bool {
+    manifest.journal.is_none()
+        && files.ending != Some(Ending::AtMark)
+        && FILE_NAMES.iter().any(|name| files.has(name))
 }
 
 /// Returns whether a file marks the deletion of a topic or a partition that `manifest` has.
@@ -68,7 +76,9 @@ fn is_deletion_in(manifest: &Manifest, name: &str) -> bool {
     deletion_marker::is_marker(name) && topics.any(|topic| deletion_marker::marks(name, topic))
 }
 
-/// Returns whether the journal in `root` belongs to another moment than the closed state there.
+/// Returns whether the journal in `root` belongs to another moment than the clean shutdown marker there.
+///
+/// The copy of a closed store has no marker, but it replaces the journal.
 pub(crate) fn has_left_over_journal(backend: &dyn Backend, root: &Path) -> Result<bool, IoError> {
     let is_closed = backend.names().stat(&root.join(CleanShutdown::FILE_NAME))?.is_some();
     if !is_closed || !kseg_journal::exists(backend, root)? {
@@ -76,7 +86,7 @@ pub(crate) fn has_left_over_journal(backend: &dyn Backend, root: &Path) -> Resul
     }
 
     // Every reader loads the snapshot too, and reports its errors.
-    Ok(DirSnapshot::load(backend, root).is_ok_and(|snapshot| snapshot.has_foreign_journal()))
+    Ok(DirSnapshot::load(backend, root).is_ok_and(|snapshot| snapshot.ignores_journal()))
 }
 
 /// Returns `claim` if it lists the segments of a closed log, and the log's checkpointed `start` and `end` are not ahead of it.
@@ -92,8 +102,11 @@ impl DirSnapshot {
     ///
     /// A claim from Kafka's checkpoints lists no segments.
     pub fn final_claim(&self, partition: &TopicPartition) -> Option<PartitionClaim> {
-        let is_brokers = || is_broker_dir(|name| Ok(self.files.has(name)), self.marker()).unwrap_or(true);
-        if !self.is_closed() || is_brokers() || self.stored.manifest.unresolved.contains_key(partition) {
+        let is_brokers = || is_broker_dir(|name| Ok(self.files.has(name)), self.files.marker.get()?);
+        if !self.is_closed()
+            || is_brokers().unwrap_or(true)
+            || self.stored.manifest.unresolved.contains_key(partition)
+        {
             return None;
         }
 
@@ -111,7 +124,7 @@ impl DirSnapshot {
         has_starts.then_some(PartitionClaim { offsets: start..end?, segments: None })
     }
 
-    /// Returns the manifest of a closed store. It is older than its seal after a copy that has left out the hidden marker.
+    /// Returns the manifest of a closed store. One of format 4 counts as older after a copy that has left out the hidden marker.
     fn closed_manifest(&self) -> Option<&Manifest> {
         let Stored { manifest, condition, .. } = &self.stored;
         if !self.is_closed() || !manifest.is_store {
@@ -125,48 +138,68 @@ impl DirSnapshot {
 
     /// Returns whether the directory is closed, and shows signs that its files were copied to where they are.
     pub(crate) fn may_be_copied(&self) -> bool {
-        let (Some(marker), Some(root)) = (self.files.marker.stamp.stat(), self.files.listing.stamp.stat())
-        else {
-            return false;
-        };
-        let is_unopened_backup = self.files.has(BACKUP_MANIFEST)
-            && seal::parse(self.marker(), &[]) == Some(CopyManifest::SEQUENCE);
-        // The shutdown of a store writes the manifest, then creates the marker, and then changes the directory.
-        let closed_at = marker.created.unwrap_or(root.modified);
-        let has_later_manifest =
-            self.files.manifest.stamp.stat().is_some_and(|file| file.modified > closed_at);
-        let is_overwritten = self.stored.manifest.is_store && has_later_manifest;
+        let (Some(root), true) = (self.files.listing.stamp.stat(), self.is_closed()) else { return false };
+        if self.state == DirState::CopyOverOpen || self.stored.condition.is_damaged() {
+            return true;
+        }
 
-        self.state == DirState::CopyOverOpen
-            || self.stored.condition.is_damaged()
-            || has_preserved_time(marker)
-            || is_overwritten
-            || is_unopened_backup
+        let Stored { manifest, sequence, .. } = &self.stored;
+        let (own, topics) = (self.files.manifest.stamp.stat(), self.files.topics.stamp.stat());
+        let Some(marker) = self.marker_stat() else {
+            let is_rewritten =
+                manifest.close.and_then(|close| close.topics_modified) != Some(modified_ns(topics));
+            return is_rewritten
+                || manifest.identity != root.identity
+                || own.is_some_and(has_preserved_time)
+                || topics.is_some_and(|topics| topics.created > Some(topics.modified));
+        };
+
+        // A shutdown writes any manifest, then creates the marker, and then changes the directory.
+        let closed_at = marker.created.unwrap_or(root.modified);
+        let is_overwritten = manifest.is_store && own.is_some_and(|own| own.modified > closed_at);
+        let is_unopened_backup = self.files.has(BACKUP_MANIFEST) && *sequence == 1;
+        has_preserved_time(marker) || is_overwritten || is_unopened_backup
     }
 
-    /// Returns whether the directory has the unfinished work of a later run, whose shutdown has removed `kseg-topics.changes`.
-    fn has_later_closed_run(&self, backend: &dyn Backend) -> Result<bool> {
-        let Stored { manifest, condition, sequence, .. } = &self.stored;
-        let is_final = *condition == Condition::Current && seal::parse(self.marker(), &[]) == Some(*sequence);
-        if self.state != DirState::Closed || !is_final || !self.may_be_copied() {
+    fn marker_stat(&self) -> Option<Stat> {
+        if self.has_marker { self.files.marker.stamp.stat() } else { None }
+    }
+
+    /// Returns whether a closed store that may be a copy has the unfinished work of another run.
+    fn has_unfinished_work(&self, backend: &dyn Backend) -> Result<bool> {
+        let Stored { manifest, condition, .. } = &self.stored;
+        if self.state != DirState::Closed || *condition != Condition::Current || !self.may_be_copied() {
             return Ok(false);
         }
-        if has_deletion(&self.files, manifest) {
+        if self.unfinished_names().next().is_some() {
             return Ok(true);
         }
-
-        // A shutdown on a full disk keeps the journal, but writes nothing to it after the marker.
-        let Some(marker) = self.files.marker.stamp.stat() else { return Ok(false) };
-        if manifest.journal.is_some() || !has_preserved_time(marker) {
+        if !has_unclaimed_frames(&self.files, manifest) {
             return Ok(false);
         }
-        for name in FILE_NAMES.into_iter().filter(|name| self.files.has(name)) {
-            let journal = Stamp::of(backend, &self.root().join(name))?.stat();
-            if journal.is_some_and(|journal| journal.modified > marker.modified) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+
+        // A shutdown on a full disk could keep a journal that it had failed to claim. It wrote the manifest before, and the marker after.
+        let (Some(marker), Some(own)) = (self.files.marker.stamp.stat(), self.files.manifest.stamp.stat())
+        else {
+            return Ok(true);
+        };
+        let [first, second] = FILE_NAMES.map(|name| Stamp::of(backend, &self.root().join(name)));
+        let written = [first?, second?].iter().filter_map(|stamp| Some(stamp.stat()?.modified)).max();
+        Ok(if has_preserved_time(marker) {
+            written > Some(marker.modified)
+        } else {
+            written < Some(own.modified)
+        })
+    }
+
+    /// Returns the names of the files of deletions and replays that the manifest of a closed store rules out.
+    fn unfinished_names(&self) -> impl Iterator<Item = &str> {
+        let manifest = &self.stored.manifest;
+        let names = self.files.entries().unwrap_or_default().iter().filter_map(|entry| entry.name.to_str());
+        names.filter(|name| {
+            let is_pending = name.starts_with(PENDING_PREFIX) && manifest.unresolved.is_empty();
+            (is_pending && !name.contains(".cut")) || is_deletion_in(manifest, name)
+        })
     }
 
     /// Returns whether `name` marks a deletion of another moment.
@@ -176,7 +209,7 @@ impl DirSnapshot {
 
     /// Finds the left-over files and folders that only their times reveal.
     pub(super) fn with_left_over(mut self, backend: &dyn Backend) -> Result<DirSnapshot> {
-        if self.has_later_closed_run(backend)? {
+        if self.has_unfinished_work(backend)? {
             self.state = DirState::CopyOverOpen;
         }
         let (Some(manifest), true) = (self.closed_manifest(), self.may_be_copied()) else { return Ok(self) };
@@ -218,11 +251,11 @@ impl DirSnapshot {
             return Ok(is_unfinished && has_had_records(backend, &folder.path)?);
         }
 
-        let stamps = [Stamp::of(backend, &folder.path)?, self.files.manifest.stamp, self.files.marker.stamp];
-        let [Some(own), Some(copied), Some(marker)] = stamps.map(|stamp| stamp.stat()) else {
-            return Ok(false);
-        };
-        if changed(own) > changed(copied).min(changed(marker)) {
+        // Besides the manifest, a copy replaces this file, which only a shutdown or a change of topics writes.
+        let other = self.marker_stat().or(self.files.topics.stamp.stat());
+        let stats = [Stamp::of(backend, &folder.path)?.stat(), self.files.manifest.stamp.stat(), other];
+        let [Some(own), Some(copied), Some(other)] = stats else { return Ok(false) };
+        if changed(own) > changed(copied).min(changed(other)) {
             return Ok(false);
         }
 
@@ -240,7 +273,7 @@ impl DirSnapshot {
         }
 
         // The tool lists only the partitions that it opens, so the closed state can have a foreign folder of its own.
-        let was_copied = has_preserved_time(marker) && changed(own) != own.modified;
+        let was_copied = has_preserved_time(other) && changed(own) != own.modified;
         let is_of_closed_state = was_copied && own.modified <= copied.modified;
         Ok(manifest.deleted.contains(&id) || !is_of_closed_state)
     }
@@ -253,14 +286,8 @@ impl DirSnapshot {
         }
 
         let manifest = &self.stored.manifest;
-        let is_unfinished = |name: &&str| {
-            let is_pending = name.starts_with(PENDING_PREFIX) && manifest.unresolved.is_empty();
-            (is_pending && !name.contains(".cut")) || is_deletion_in(manifest, name)
-        };
-        let entries = self.files.entries().unwrap_or_default();
-        names.extend(entries.iter().filter_map(|entry| entry.name.to_str()).filter(is_unfinished));
-
-        if manifest.journal.is_none() {
+        names.extend(self.unfinished_names());
+        if has_unclaimed_frames(&self.files, manifest) {
             names.extend(FILE_NAMES.into_iter().filter(|name| self.files.has(name)));
         }
         if manifest.outdated_topics.is_none() && self.files.has(TOPIC_CHANGES) {
@@ -273,9 +300,11 @@ impl DirSnapshot {
         self.files.has(name)
     }
 
-    /// Returns whether the directory's journal files belong to another moment, or to a `Journaled`.
-    pub(crate) fn has_foreign_journal(&self) -> bool {
-        self.left_over_names().contains(&FILE_NAMES[0]) || self.check_not_journaled().is_err()
+    /// Returns whether no reader needs the directory's journal: it is spent, from another moment, or that of a `Journaled`.
+    pub(crate) fn ignores_journal(&self) -> bool {
+        self.has_spent_journal
+            || self.left_over_names().contains(&FILE_NAMES[0])
+            || self.check_not_journaled().is_err()
     }
 
     /// Fails if a `Journaled` has its journal here. A replay or a repair would discard the entries.

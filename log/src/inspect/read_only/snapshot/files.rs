@@ -12,12 +12,13 @@ use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::internal::FileLimit;
 use kseg_io_backends::{Backend, Entry, IoError};
+use kseg_journal::internal::{Ending, FILE_NAMES, ending};
 
-use super::Stamp;
+use super::{LOADS, Stamp};
 use crate::error::{Error, Result};
 use crate::file_limits;
 use crate::files::config::topic_changes::ChangeLog;
-use crate::files::config::topics_file::Topics;
+use crate::files::config::topics_file::{Topics, manifest_sequence};
 use crate::files::manifest::Stored;
 use crate::files::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::config::LogConfig;
@@ -39,6 +40,10 @@ pub(super) struct Files {
     pub(super) checkpoints: [File<Offsets>; CHECKPOINTS.len()],
     /// Sorted by name.
     pub(super) listing: Loaded<Entry, ()>,
+    /// The end of the journal, if the manifest has the record of a close.
+    pub(super) ending: Option<Ending>,
+    /// The stamps of the journal's files from before they were read, if they are settled.
+    pub(super) journal_stamps: Option<[Stamp; 2]>,
 }
 
 type File<Parsed> = Loaded<u8, Parsed>;
@@ -133,8 +138,8 @@ impl<Parsed> File<Parsed> {
 impl Files {
     /// Reads the files that have changed, and returns whether there were any.
     ///
-    /// A writer changes them in the opposite order: it syncs the manifest before its seal, replaces the topics before it
-    /// removes their changes, and creates a folder before any file refers to its records.
+    /// A writer changes them in the opposite order: it replaces the topics before it removes their changes, and creates a folder
+    /// before any file refers to its records.
     pub(super) fn refresh(&mut self, backend: &dyn Backend) -> Result<bool, IoError> {
         let root = &self.root;
         let mut has_changed =
@@ -166,7 +171,58 @@ impl Files {
             self.outdated_manifest = File::default();
             has_changed = true;
         }
-        Ok(has_changed)
+        self.compare_with_manifest(backend, has_changed)
+    }
+
+    /// Finds the [`ending`](Self::ending). Returns whether that or any file `has_changed`.
+    ///
+    /// The journal and the topics are read after the manifest, so they contradict it only if it is still unchanged afterwards.
+    fn compare_with_manifest(
+        &mut self,
+        backend: &dyn Backend,
+        mut has_changed: bool,
+    ) -> Result<bool, IoError> {
+        let earlier = self.ending;
+        for _ in 0..LOADS {
+            self.find_ending(backend, has_changed)?;
+
+            let is_older = self.manifest().is_ok_and(|stored| Some(stored.sequence) < self.listed_sequence());
+            let is_contradicted = is_older || self.ending.is_some_and(|ending| ending != Ending::AtMark);
+            if !is_contradicted
+                || !self.manifest.read(backend, self.root.join(MANIFEST), file_limits::MANIFEST)?
+            {
+                break;
+            }
+            (self.ending, self.journal_stamps, has_changed) = (None, None, true);
+        }
+        Ok(has_changed || self.ending != earlier)
+    }
+
+    fn find_ending(&mut self, backend: &dyn Backend, has_changed: bool) -> Result<(), IoError> {
+        let manifest = self.manifest().ok().map(|stored| &stored.manifest);
+        let closed = manifest.and_then(|manifest| Some((manifest.close?, manifest.journal)));
+        let Some((_, mark)) = closed.filter(|(close, mark)| close.is_journal_spent || mark.is_none()) else {
+            self.ending = None;
+            return Ok(());
+        };
+
+        let [first, second] = FILE_NAMES.map(|name| Stamp::of(backend, &self.root.join(name)));
+        let stamps = Some([first?, second?]).filter(|stamps| stamps.iter().all(Stamp::is_settled));
+        if !has_changed && stamps.is_some() && stamps == self.journal_stamps {
+            return Ok(());
+        }
+
+        self.ending = Some(match ending(backend, &self.root, mark) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Ending::Unknown,
+            ending => ending?,
+        });
+        self.journal_stamps = stamps;
+        Ok(())
+    }
+
+    /// Returns the sequence number of the manifest that `kseg-topics.json` names.
+    pub(super) fn listed_sequence(&self) -> Option<u64> {
+        manifest_sequence(self.topics.get().ok()??)
     }
 
     /// Returns the manifest as it is stored.

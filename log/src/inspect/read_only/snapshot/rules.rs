@@ -8,20 +8,20 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use kseg_format::checkpoint::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::checkpoint::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Entry, IoError, Kind};
+use kseg_journal::internal::Ending;
 
 use super::copied::has_other_run;
 use super::files::Files;
 use super::{Bases, DirSnapshot, DirState, Folder, FolderState};
 use crate::error::{Error, Result};
-use crate::files::config::hidden_encodings::is_altered;
-use crate::files::config::seal;
 use crate::files::config::topic_changes::ChangeLog;
-use crate::files::config::topics_file::{Topic, Topics};
+use crate::files::config::topics_file::{Topic, Topics, is_altered};
+use crate::files::legacy::{self, Sealed};
 use crate::files::manifest::Condition::{Absent, Cleared, Current, Lost, Older, Visited};
-use crate::files::manifest::{Manifest, PartitionClaim, TopicClaim};
+use crate::files::manifest::{Close, Manifest, PartitionClaim, Stored, TopicClaim, Visitor};
 use crate::kafka::config::is_broker_dir;
 use crate::kafka::topic_name::{DirKind, check_topic_name, parse_dir_name};
 use crate::own_files::{
@@ -35,66 +35,121 @@ pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {
         return Err(Error::InvalidArgument { what });
     }
 
-    let (marker, changes) = (files.marker.get()?, files.changes.get()?.unwrap_or_default());
-    let seal = seal::parse(marker, changes);
     let mut stored = match files.outdated_manifest()? {
         Some(outdated) => outdated.to_outdated(),
         None => files.manifest()?.clone(),
     };
     stored.has_outdated_file = files.has(OUTDATED_MANIFEST);
 
-    let was_store = stored.manifest.is_store || seal.is_some() || files.has(STORE_ID);
-    let is_store = was_store && !is_broker_dir(|name| Ok(files.has(name)), marker)?;
-    let has_reached_seal = Some(stored.sequence) >= seal;
-    let is_final = marker.is_some() && Some(stored.sequence) == seal;
+    let Signs { has_marker, reached, is_visited } = Signs::of(&files, &mut stored)?;
+    let was_store = stored.manifest.is_store || reached.is_some() || files.has(STORE_ID);
+    let is_store = was_store && !is_broker_dir(|name| Ok(files.has(name)), files.marker.get()?)?;
+    let is_older = Some(stored.sequence) < reached || files.ending == Some(Ending::Freed);
+    let visitor = if is_visited || !is_store { Some(Visitor::Other) } else { stored.manifest.visitor };
 
     stored.condition = match stored.condition {
-        Absent if files.manifest.get()?.is_some() || seal.is_some() => Lost,
-        Visited if !has_reached_seal => Older,
-        Visited if is_store && (seal.is_some() || has_lost_seal(&files, &stored.manifest)?) => Current,
+        Absent if files.manifest.get()?.is_some() || reached.is_some() => Lost,
+        Visited if is_older => Older,
+        Visited if visitor.is_none() => Current,
         decoded => decoded,
     };
-    stored.sequence = stored.sequence.max(seal.unwrap_or(0));
+    stored.sequence = stored.sequence.max(reached.unwrap_or(0));
 
     if was_store && stored.condition != Current {
-        let is_current = matches!(stored.condition, Visited | Cleared) && has_reached_seal;
+        let is_current = matches!(stored.condition, Visited | Cleared) && !is_older;
         let manifest = Arc::make_mut(&mut stored.manifest);
         let keeps_losses = is_store && is_current && !manifest.unresolved.is_empty();
         manifest.drop_claims(if keeps_losses { Some(valid_topics(&files)?) } else { None });
         manifest.is_store = is_store;
+        manifest.visitor = if stored.condition == Visited { visitor } else { None };
+
         if !is_store || !is_current {
             manifest.drop_journal();
         }
         if matches!(stored.condition, Lost | Older | Cleared) {
             manifest.restart_deletions();
         }
-        stored.len = None;
+        (stored.len, stored.close_bytes) = (None, None);
     }
 
-    let identities = ChangeLog::parse_identity(changes).zip(files.listing.stamp.identity());
+    let identities = stored.manifest.identity.zip(files.listing.stamp.identity());
     let is_copy = is_store && identities.is_some_and(|(original, own)| original != own);
-    // The manifest of a copy can be older than its seal.
+    // The manifest of a copy can be older than its other files.
     let is_lost = stored.condition == Lost || (stored.condition == Older && !is_copy);
-    let may_have_had_journal = is_store && is_lost && marker.is_none();
 
-    let state = match marker {
-        None if is_copy => DirState::CopyOfOpen,
-        None => DirState::Open,
-        Some(_)
-            if is_final && stored.condition == Current && (is_copy || has_other_run(&files, &stored)?) =>
-        {
-            DirState::CopyOverOpen
-        }
-        Some(_) => DirState::Closed,
+    let state = match has_marker || stored.manifest.close.is_some() {
+        false if is_copy => DirState::CopyOfOpen,
+        false => DirState::Open,
+        true if stored.condition == Current && has_other_run(&files, &stored)? => DirState::CopyOverOpen,
+        true => DirState::Closed,
     };
     Ok(DirSnapshot {
+        has_spent_journal: files.ending == Some(Ending::AtMark),
+        has_marker,
         files: Arc::new(files),
         stored,
         state,
-        may_have_had_journal,
+        may_have_had_journal: is_store && is_lost && !has_marker,
         infers: false,
         left_over_folders: Arc::default(),
     })
+}
+
+/// The evidence that other files give about a manifest.
+struct Signs {
+    /// Whether Kafka's marker shows a clean shutdown.
+    has_marker: bool,
+    /// A sequence number that the manifest has durably reached.
+    reached: Option<u64>,
+    /// Whether a file shows a writer that does not maintain the manifest.
+    is_visited: bool,
+}
+
+impl Signs {
+    /// Also converts a manifest of format 4, and removes the record of a close that a later run has outdated.
+    fn of(files: &Files, stored: &mut Stored) -> Result<Signs> {
+        let sealed = Sealed { marker: files.marker.get()?, changes: files.changes.get()? };
+        let listed = files.listed_sequence();
+
+        if !stored.is_converted && (stored.condition != Absent || listed.is_none()) {
+            let reached = sealed.sequence().max(listed);
+            if stored.manifest.is_store || reached.is_some() {
+                convert(files, sealed, Arc::make_mut(&mut stored.manifest));
+            }
+            return Ok(Signs { has_marker: sealed.marker.is_some(), reached, is_visited: false });
+        }
+
+        let is_spent = stored.manifest.close.is_some_and(|close| close.is_journal_spent);
+        if is_spent && files.ending != Some(Ending::AtMark) {
+            Arc::make_mut(&mut stored.manifest).close = None;
+        }
+
+        // A conversion removes the files of format 4 last. A broker would have replaced that marker.
+        let has_old_marker = sealed.marker.is_some_and(legacy::is_sealed_marker);
+        let has_watermarks = files.has(HIGH_WATERMARKS) && !stored.manifest.has_watermarks && !has_old_marker;
+
+        // A marker without contents can be that of an interrupted shutdown in format 4.
+        let is_written = |marker: &[u8]| has_watermarks || marker.iter().any(|&byte| byte != 0);
+        let has_marker = sealed.marker.is_some_and(is_written) && !has_old_marker;
+
+        // The changes next to a closed store are from another moment.
+        let changes = if stored.manifest.close.is_none() { sealed.changes } else { None };
+        let reached = listed.max(changes.and_then(ChangeLog::parse_sequence));
+        Ok(Signs { has_marker, reached, is_visited: has_marker || has_watermarks })
+    }
+}
+
+/// Adds the facts that format 4 kept in other files to `manifest`.
+fn convert(files: &Files, sealed: Sealed<'_>, manifest: &mut Manifest) {
+    let has_same_topics = || Some(manifest.outdated_topics == Some(files.topics().ok()?.1.checksum()));
+    if sealed.is_visited(manifest.journal.is_some(), has_same_topics) {
+        manifest.visitor = Some(Visitor::Other);
+    }
+
+    manifest.has_watermarks = true;
+    manifest.identity = sealed.identity();
+    manifest.close =
+        sealed.close().map(|marker| Close { broker_epoch: marker.broker_epoch, ..Close::default() });
 }
 
 static NO_TOPICS: Topics = Topics(BTreeMap::new());
@@ -104,27 +159,6 @@ pub(super) fn valid_topics(files: &Files) -> Result<&Topics> {
     match files.topics() {
         Err(Error::Topics { .. }) => Ok(&NO_TOPICS),
         topics => Ok(&topics?.0),
-    }
-}
-
-/// Returns whether a store that was not closed has lost its seal to damage, and not to another writer.
-fn has_lost_seal(files: &Files, manifest: &Manifest) -> Result<bool> {
-    // Only a clean shutdown removes the seal of a store, and it withdraws the claim to the journal first.
-    if manifest.journal.is_some() && files.marker.get()?.is_none() {
-        return Ok(true);
-    }
-
-    // Only a writer that maintains the manifest notes its identity, so the damaged line before it was a seal.
-    let has_identity = ChangeLog::parse_identity(files.changes.get()?.unwrap_or_default()).is_some();
-    if has_identity && files.marker.get()?.is_none() && matches!(files.topics(), Err(Error::Topics { .. })) {
-        return Ok(true);
-    }
-
-    // Another writer would have moved the changes of topics to `kseg-topics.json` before removing their file.
-    let (Some(outdated), None) = (manifest.outdated_topics, files.marker.get()?) else { return Ok(false) };
-    match files.topics() {
-        Err(Error::Topics { .. }) => Ok(false),
-        topics => Ok(topics?.1.is_lost(outdated)),
     }
 }
 
@@ -203,9 +237,9 @@ impl DirSnapshot {
         missing.map(|(key, &point)| (key.clone(), point)).collect()
     }
 
-    /// Returns the latest claim about a partition, even if a full disk has left the open store without its seal.
+    /// Returns the latest claim about a partition, even if it no longer applies.
     ///
-    /// Such a claim can explain a gap. It cannot prove a loss, because an earlier release removes the seal too.
+    /// Such a claim can explain a gap. It cannot prove a loss, because a visitor may have removed the records.
     pub fn recorded_claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
         let stored = &self.stored;
         if matches!(stored.condition, Current | Lost | Older) || !stored.manifest.is_store || self.is_closed()
@@ -216,17 +250,12 @@ impl DirSnapshot {
         self.files.manifest().ok()?.manifest.partitions.get(partition)
     }
 
-    /// Returns the offsets that each partition had when a full disk took the claims or the seal of a crashed store.
-    ///
-    /// Like Kafka's checkpoints, they show which records were durable, but not which ones were deleted since.
-    pub(super) fn offsets_before_full_disk(&self) -> Result<BTreeMap<TopicPartition, Range<Offset>>> {
-        let mut offsets = BTreeMap::new();
-        if self.is_closed() {
-            return Ok(offsets);
-        }
-
+    /// Returns the offsets in the file of a manifest whose claims do not apply, for the topics that still exist.
+    pub(super) fn outdated_offsets(&self) -> Result<BTreeMap<TopicPartition, Range<Offset>>> {
         let recorded = &self.files.outdated_manifest()?.unwrap_or(self.files.manifest()?).manifest;
         let topics = valid_topics(&self.files)?;
+
+        let mut offsets = BTreeMap::new();
         for (partition, claim) in &recorded.partitions {
             let id = topics.0.get(&partition.topic).map(|topic| topic.id);
             if id.is_some() && id == recorded.topics.get(&partition.topic).map(TopicClaim::id) {

@@ -106,7 +106,7 @@ impl LoadReport {
     }
 
     /// Returns whether the open has neither changed a file nor found a problem.
-    pub(super) fn has_no_changes(&self) -> bool {
+    pub(crate) fn has_no_changes(&self) -> bool {
         self.is_quiet()
             && self.recovered.is_empty()
             && self.cuts.is_empty()

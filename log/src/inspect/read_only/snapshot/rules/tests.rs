@@ -4,7 +4,8 @@ use kseg_format::metadata_files::CleanShutdown;
 use kseg_io_backends::{Backend, Call, Faulty, MemoryBackend};
 
 use super::*;
-use crate::files::manifest::{Condition, CopyManifest};
+use crate::files::manifest::{Condition, CopyManifest, Manifest};
+use crate::kafka::config::LogConfig;
 use crate::own_files::{MANIFEST, TOPIC_CHANGES, TOPICS};
 
 const ID: &str = "Vb0Tcq3IRd2gqDXp4Fh9zA";
@@ -23,10 +24,11 @@ fn store(edits: &[Edit<'_>]) -> MemoryBackend {
     let topics = format!(r#"{{"version":1,"topics":{{"t":{{"id":"{ID}","partitions":1,"config":{{}}}}}}}}"#);
     let mut manifest = CopyManifest::new(&Manifest::default());
     manifest.add(&TopicPartition::new("t", 0), Offset::ZERO..Offset::new(5), &[(Offset::ZERO, 100)]);
-    let sealed = manifest.finish(topics.as_bytes()).unwrap();
+    let topics = Topics::parse(topics.as_bytes(), Path::new(TOPICS), &LogConfig::default()).unwrap();
+    let closed = manifest.finish(topics).unwrap();
 
-    let mut files = BTreeMap::from([(TOPICS, Some(topics.as_bytes())), ("t-0/", Some(&[][..]))]);
-    files.extend(sealed.iter().map(|(name, bytes)| (*name, Some(&bytes[..]))));
+    let mut files = BTreeMap::from([("t-0/", Some(&[][..]))]);
+    files.extend(closed.iter().map(|(name, bytes)| (*name, Some(&bytes[..]))));
     files.extend(edits.iter().copied());
 
     let backend = MemoryBackend::new();
@@ -56,27 +58,29 @@ fn a_manifest_that_is_outdated_during_its_read_is_not_damaged() {
 }
 
 #[test]
-fn the_seal_decides_which_claims_apply() {
-    use DirState::{Closed, CopyOfOpen, CopyOverOpen, Open};
+fn the_other_files_decide_which_claims_apply() {
+    use DirState::{Closed, CopyOverOpen, Open};
 
-    let (seal, newer) = (ChangeLog::seal_line(1), ChangeLog::seal_line(2));
-    let identity = r#"["kseg-directory 7",null]"#;
-    let copied =
-        [seal.clone(), format!("{:08x} {identity}\n", crc32c::crc32c(identity.as_bytes())).into()].concat();
+    let topics = snapshot(&[]).valid_topics().unwrap().clone();
+    let newer = topics.to_bytes(Path::new(""), Some(2)).unwrap();
+    let deletion = r#"["t",null,{},2]"#;
+    let changes = format!("{:08x} {deletion}\n", crc32c::crc32c(deletion.as_bytes()));
+    let changes: Edit<'_> = (TOPIC_CHANGES, Some(changes.as_bytes()));
     let point: Edit<'_> = (RECOVERY_POINTS, Some(b"0\n1\nt 0 3\n"));
+    let watermarks: Edit<'_> = (HIGH_WATERMARKS, Some(b"0\n0\n"));
+    let old_marker: Edit<'_> = (MARKER, Some(br#"{"version":0,"brokerEpoch":-1,"ksegManifest":1}"#));
 
     // The edits, then the state, whether the manifest is damaged, and the durable end.
-    let cases: [(&[Edit<'_>], _, _, _); 10] = [
+    let cases: [(&[Edit<'_>], _, _, _); 9] = [
         (&[point], Closed, false, Some(5)),
-        (&[(MARKER, None), (TOPIC_CHANGES, Some(&seal))], Open, false, Some(5)),
-        (&[(MARKER, None), (TOPIC_CHANGES, Some(&copied))], CopyOfOpen, false, Some(5)),
-        (&[(TOPIC_CHANGES, Some(&copied))], CopyOverOpen, false, Some(5)),
-        (&[(MARKER, None), (TOPIC_CHANGES, Some(&newer)), point], Open, true, Some(3)),
-        (&[(MARKER, None), point], Open, false, Some(3)),
-        (&[(MARKER, Some(b"")), point], Closed, false, Some(3)),
-        (&[(MANIFEST, None), point], Closed, true, Some(3)),
-        (&[(MANIFEST, Some(b"text"))], Closed, true, None),
-        (&[("meta.properties", Some(b"")), point], Closed, false, None),
+        (&[changes], CopyOverOpen, false, Some(5)),
+        (&[old_marker, watermarks, point], Closed, false, Some(5)),
+        (&[(TOPICS, Some(&newer)), point], Open, true, Some(3)),
+        (&[watermarks, point], Open, false, Some(3)),
+        (&[(MARKER, Some(b"")), watermarks, point], Closed, false, Some(3)),
+        (&[(MANIFEST, None), point], Open, true, Some(3)),
+        (&[(MANIFEST, Some(b"text"))], Open, true, None),
+        (&[("meta.properties", Some(b"")), point], Open, false, None),
     ];
     for (edits, state, is_damaged, end) in cases {
         let found = snapshot(edits);
@@ -101,8 +105,15 @@ fn a_deletion_marker_wins_over_the_folder_and_the_manifest() {
         (&[(&own, Some(b"")), ("t-0/", None)], FolderState::Deleted),
         (&[(&earlier, Some(b""))], FolderState::Present),
     ];
+    let closed = store(&[]).names().read(MANIFEST.as_ref(), u64::MAX).unwrap().unwrap();
+    let crashed: Edit<'_> = (MANIFEST, closed.split_last().map(|(_, start)| start));
     for (edits, state) in cases {
-        let states: Vec<_> = snapshot(edits).folders().unwrap().iter().map(|folder| folder.state).collect();
+        let states: Vec<_> = snapshot(&[edits, &[crashed]].concat())
+            .folders()
+            .unwrap()
+            .iter()
+            .map(|folder| folder.state)
+            .collect();
         assert_eq!(states, [state], "{edits:?}");
     }
 }

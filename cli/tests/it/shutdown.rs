@@ -1,0 +1,1 @@
+../../../log/tests/support/shutdown.rs
