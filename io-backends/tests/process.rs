@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::executor::block_on;
-use kseg_io_backends::internal::Timers;
+use kseg_io_backends::internal::{SerialTimers, Timers};
 use kseg_io_backends::{Advice, Backend, Call, Op, OpenHow, Watched, appender, flush_all, open};
 use rustix::process::{Pid, Resource, Rlimit, WaitOptions, geteuid, getrlimit, setrlimit, waitpid};
 
@@ -67,14 +67,22 @@ fn commit_at_the_thread_limit(spec: &str, dir: &Path) {
         assert_eq!(unsafe { libc::setuid(NOBODY) }, 0);
     }
     let backend = open(spec).unwrap();
+    let timers = SerialTimers::start("serial").unwrap();
+    let await_job = || {
+        let (sender, fired) = mpsc::channel();
+        timers.schedule(Duration::ZERO, Box::new(move || sender.send(()).unwrap()));
+        fired.recv().unwrap();
+    };
 
     let limit = getrlimit(Resource::Nproc);
     setrlimit(Resource::Nproc, Rlimit { current: Some(1), ..limit }).unwrap();
     assert!(std::thread::Builder::new().spawn(|| ()).is_err());
     commit(&*backend, Path::new("."));
+    await_job();
 
     setrlimit(Resource::Nproc, limit).unwrap();
     commit(&*backend, Path::new("."));
+    await_job();
 }
 
 fn read_while_syncs_take_all_their_threads(spec: &str, dir: &Path) {

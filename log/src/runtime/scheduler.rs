@@ -109,10 +109,10 @@ impl Scheduler for DiskScheduler {
 pub struct ThreadScheduler(SerialTimers);
 
 impl ThreadScheduler {
-    /// Starts the scheduler thread.
+    /// Creates a scheduler. Its thread starts with the first task that is due, or after a second.
     ///
     /// # Errors
-    /// Fails if the thread cannot be spawned.
+    /// Fails if the process cannot have another thread.
     pub fn start() -> io::Result<Arc<Self>> {
         Ok(Arc::new(ThreadScheduler(SerialTimers::start("kseg-scheduler")?)))
     }
