@@ -13,6 +13,7 @@ use kseg_format::metadata_files::PartitionMetadata;
 use kseg_io_backends::{Backend, Overlay, StdBackend};
 use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::directory::{DirContents, DirKind, parse_dir_name};
+use kseg_log::internal::inspect::LEFT_OVER;
 use kseg_log::internal::store::{forget_journal, open_for_tool};
 use kseg_log::internal::{inspect, own_files};
 use kseg_log::{Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition};
@@ -136,6 +137,15 @@ impl DataDir {
         .collect()
     }
 
+    /// Returns the name under which this command has set aside the folder `name`.
+    fn new_stray(&self, name: &str) -> Option<String> {
+        let (partition, _) = parse_dir_name(name).ok()?;
+        let is_stray =
+            |name: &str| parse_dir_name(name).is_ok_and(|named| named == (partition.clone(), DirKind::Stray));
+        let mut names = list(&*self.backend, self.dir.path())?.into_keys();
+        names.find(|name| is_stray(name) && !self.before.contains_key(name))
+    }
+
     /// Refuses `--set` values that contradict the rest of the partition's configuration.
     pub(crate) fn check_overrides(&self, partition: &TopicPartition) -> Result<()> {
         let config = self.config.partition(partition);
@@ -222,12 +232,11 @@ impl DataDir {
         let closed = self.dir.shutdown();
         for (name, renamed) in self.vanished_folders() {
             if renamed.is_none() && self.access != Access::ReadOnly {
-                Change::new(
-                    Kind::Maintenance,
-                    &self.dir.path().join(name),
-                    "removed the folder of a deleted partition",
-                )
-                .report(self.access);
+                let what = match self.new_stray(name) {
+                    Some(stray) => format!("renamed to {stray}: {LEFT_OVER}"),
+                    None => "removed the folder of a deleted partition".to_owned(),
+                };
+                Change::new(Kind::Maintenance, &self.dir.path().join(name), &what).report(self.access);
             }
         }
         if let Some((_, error)) = closed?.failed.into_iter().next() {

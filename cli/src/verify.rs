@@ -4,9 +4,10 @@ use std::fmt::Write as _;
 use std::num::NonZeroUsize;
 use std::path::Path;
 
+use kseg_format::checkpoint::checkpoint_files::LOG_STARTS;
 use kseg_io_backends::StdBackend;
 use kseg_log::config::ConfigSources;
-use kseg_log::internal::inspect::{DirSnapshot, is_closed_dir};
+use kseg_log::internal::inspect::{DirSnapshot, is_closed_dir, left_over_in};
 use kseg_repair::{Finding, Problem, Report, Severity, Verifier};
 use serde_json::json;
 
@@ -104,17 +105,36 @@ fn verify(args: &VerifyArgs, target: &Target, sources: &ConfigSources) -> Result
     }?)
 }
 
-/// Fails if a program that ignores the journal could miss records of `dir`.
+/// Fails if a program that reads only Kafka's files would find other records in `dir` than kseg does.
 fn check_closed(dir: &Path) -> Result<()> {
     let backend = StdBackend::new();
     let snapshot = DirSnapshot::load(&backend, dir)?;
     let needs_replay = !snapshot.has_spent_journal && kseg_journal::exists(&backend, dir)?;
-    if is_closed_dir(&backend, dir)? && !needs_replay {
-        return Ok(());
-    }
 
-    let cause = "the directory is open or has crashed; let its program open it and close it cleanly";
-    Err(Error::Source(format!("{}: {cause}", ui::path(dir))))
+    let cause = if !is_closed_dir(&backend, dir)? || needs_replay {
+        "the directory is open, has crashed, or was last opened by a repair or a standalone log"
+    } else if has_other_moment(&snapshot)? {
+        "the directory has files of another moment"
+    } else {
+        return Ok(());
+    };
+    Err(Error::Source(format!("{}: {cause}; let its program open it and close it cleanly", ui::path(dir))))
+}
+
+/// Returns whether a closed store has left-over files, or a checkpoint of log starts that lacks a deletion.
+fn has_other_moment(snapshot: &DirSnapshot) -> Result<bool> {
+    for partition in snapshot.partitions() {
+        let Some(claim) = snapshot.final_claim(partition) else { continue };
+        let first = claim.segments.iter().flatten().next().map(|segment| segment.offsets.start);
+        let shown = snapshot.checkpointed(LOG_STARTS, partition).max(first);
+        let is_lagging = shown.is_some_and(|start| start < claim.offsets.start);
+
+        let folder = snapshot.root().join(partition.to_string());
+        if is_lagging || !left_over_in(&StdBackend::new(), &folder, Some(&claim))?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(!snapshot.left_over_names().is_empty())
 }
 
 fn json(reports: &[(Target, Report)], total: &Report, targets: &Targets) -> Vec<u8> {

@@ -373,12 +373,64 @@ fn verify_can_require_a_clean_shutdown() {
     f.ok("verify live --closed");
 
     let store = Store::open(f.path("live")).unwrap();
-    assert_has(&f.run("verify live/t-0 --closed", "", 1).err, "live: the directory is open or has crashed");
+    assert_has(&f.run("verify live/t-0 --closed", "", 1).err, "live: the directory is open, has crashed");
 
     store.topic("t").unwrap().append(kseg_store::Record::new("value")).unwrap().wait().unwrap();
     assert!(Command::new("cp").args(["-a", "live", "d"]).current_dir(f.path("")).status().unwrap().success());
-    assert_has(&f.run("verify d --closed", "", 1).err, "d: the directory is open or has crashed");
+    assert_has(&f.run("verify d --closed", "", 1).err, "d: the directory is open, has crashed");
 
     store.close().unwrap();
     f.ok("verify live --closed");
+
+    let old_starts = f.read("live/log-start-offset-checkpoint");
+    let store = Store::open(f.path("live")).unwrap();
+    let partition = store.topic("t").unwrap().partition(0).unwrap();
+    partition.append(kseg_store::Record::new("value")).unwrap().wait().unwrap();
+    partition.delete_before(1).unwrap();
+    store.close().unwrap();
+
+    fs::copy(f.path("live/t-0/00000000000000000000.log"), f.path("live/t-0/00000000000000000009.log"))
+        .unwrap();
+    assert_has(&f.run("verify live --closed", "", 1).err, "files of another moment");
+    f.remove("live/t-0/00000000000000000009.log");
+    f.ok("verify live --closed");
+
+    f.write("live/log-start-offset-checkpoint", &old_starts);
+    assert_has(&f.run("verify live --closed", "", 1).err, "files of another moment");
+}
+
+#[test]
+fn a_restore_over_a_visited_partition_shows_no_loss() {
+    let f = Fixture::new();
+    f.run("append d/t-0", "first\n", 0);
+    f.ok("backup d copy");
+    let log = Log::open(f.path("d/t-0")).unwrap();
+    log.append_record(None, Some(b"second")).unwrap();
+    log.close().unwrap();
+
+    assert!(
+        Command::new("cp").args(["-a", "copy/.", "d"]).current_dir(f.path("")).status().unwrap().success()
+    );
+
+    f.ok("verify d");
+    assert_eq!(Log::open(f.path("d/t-0")).unwrap().log_end_offset().get(), 1);
+}
+
+#[test]
+fn a_copy_of_an_updated_mirror_has_no_deleted_topic() {
+    let f = Fixture::new();
+    let copy = |from, to| {
+        assert!(Command::new("cp").args(["-a", from, to]).current_dir(f.path("")).status().unwrap().success())
+    };
+    f.run("append d/kept-0", "value\n", 0);
+    f.ok("topics create d gone");
+    copy("d", "mirror");
+    f.ok("topics delete d gone");
+    copy("d", "restored");
+
+    // The folder comes last, as it can in any copy of the mirror.
+    copy("mirror/gone-0", "restored");
+
+    assert_has(&f.run("append restored/kept-0", "value\n", 0).err, "renamed to gone-0.");
+    assert_eq!(Store::open(f.path("restored")).unwrap().topics(), ["kept"]);
 }

@@ -94,7 +94,9 @@ impl<'a> Partition<'a> {
         let current = name.as_ref().filter(|(_, kind)| *kind == DirKind::Current);
         let claim = current.and_then(|(key, _)| directory.snapshot.final_claim(key));
         // The checks below report an unreadable file.
-        for entry in take_left_over(backend, dir, claim.as_ref(), &mut entries).unwrap_or_default() {
+        let left_over = take_left_over(backend, dir, claim.as_ref(), &mut entries).unwrap_or_default();
+        let has_left_over_state = left_over.iter().any(|entry| entry.name == STATE);
+        for entry in left_over {
             let message = format!("{LEFT_OVER}; the next open or `kseg repair` renames it");
             report.add(Finding::new(Problem::FileName, &dir.join(entry.name), message).error_if(false));
         }
@@ -148,7 +150,9 @@ impl<'a> Partition<'a> {
         if has_settings {
             side_files::settings(backend, dir, &mut report);
         }
-        partition.own_end = partition.read_own_end().map(Offset::get);
+        if !has_left_over_state {
+            partition.own_end = partition.read_own_end().map(Offset::get);
+        }
         partition.log_start = partition.checkpoint(LOG_STARTS).max(stored.map(Offset::get)).unwrap_or(0);
         let first = partition.segments.first().map_or(i64::MAX, |(base, _)| *base);
         let snapshot_ends =

@@ -17,6 +17,7 @@
 //! | An index or a producer snapshot | Its segment is left over, or its offset is after that end |
 //! | A snapshot with producers | `kseg-state` shows that the log had none at its offset, so the copy had no file to replace it |
 //! | `kseg-log-start`, or a `kseg-state` in a data directory | Its log start is higher than the record's, and neither the first segment nor the leader epochs confirm it |
+//! | A `kseg-state` in a data directory | Each claimed segment has its size, and its recovery point is after their end |
 //! | The files of an unfinished swap | The segments meet their claim, because a clean close leaves no swap |
 //! | Pending records | A segment is left over too, the log has no topic id, or its closed store is a copy |
 //!
@@ -143,7 +144,11 @@ pub fn take_left_over(
     entries: &mut Vec<Entry>,
 ) -> Result<Vec<Entry>> {
     if let Some(claim) = claim.filter(|claim| claim.segments.is_some()) {
-        return take_own_unclaimed(backend, folder, claim, entries);
+        let mut left_over = take_own_unclaimed(backend, folder, claim, entries)?;
+        if read_state(backend, folder, entries)?.is_some_and(|state| is_ahead(&state, claim, entries)) {
+            left_over.extend(entries.extract_if(.., |entry| entry.name == STATE));
+        }
+        return Ok(left_over);
     }
 
     if has(entries, ROLLING_CHECKPOINT) && is_rolling_log(backend, folder) {
@@ -199,9 +204,8 @@ fn take_all(
         names.extend((!is_start_vouched(backend, folder, claim.offsets.start, offset)?).then_some(LOG_START));
     }
     if let Some(state) = state {
-        names.extend(
-            (!is_start_vouched(backend, folder, claim.offsets.start, state.log_start)?).then_some(STATE),
-        );
+        let is_vouched = is_start_vouched(backend, folder, claim.offsets.start, state.log_start)?;
+        names.extend((!is_vouched || is_ahead(&state, claim, entries)).then_some(STATE));
     }
 
     let mut left_over = take_own_unclaimed(backend, folder, claim, entries)?;
@@ -324,13 +328,12 @@ fn take_unclaimed(claim: &PartitionClaim, entries: &mut Vec<Entry>) -> Vec<Entry
     let PartitionClaim { offsets, segments: Some(claimed) } = claim else { return Vec::new() };
     let sizes = segment_sizes(entries);
 
-    let has_all = claimed.iter().all(|segment| sizes.get(&segment.offsets.start) == Some(&segment.size));
     let covered = claimed
         .iter()
         .try_fold(offsets.start, |end, next| (next.offsets.start <= end).then_some(next.offsets.end));
     // A claim has no segment without readable records. The last one of the closed state then starts before the end, or is empty.
     let has_last = sizes.iter().next().is_some_and(|(&base, &size)| (base, size) <= (offsets.end, 0));
-    if !has_all || !has_last || covered != Some(offsets.end) {
+    if !has_claimed_sizes(claim, entries) || !has_last || covered != Some(offsets.end) {
         return Vec::new();
     }
 
@@ -346,6 +349,18 @@ fn take_unclaimed(claim: &PartitionClaim, entries: &mut Vec<Entry>) -> Vec<Entry
         None => is_swap(entry),
     };
     entries.extract_if(.., is_unclaimed).collect()
+}
+
+/// Returns whether `state` is from a later moment than the segments of `claim`.
+fn is_ahead(state: &LogState, claim: &PartitionClaim, entries: &[Entry]) -> bool {
+    state.recovery_point > claim.offsets.end && has_claimed_sizes(claim, entries)
+}
+
+/// Returns whether `claim` lists segments, and each has its size among the `entries`.
+fn has_claimed_sizes(claim: &PartitionClaim, entries: &[Entry]) -> bool {
+    let Some(claimed) = &claim.segments else { return false };
+    let sizes = segment_sizes(entries);
+    claimed.iter().all(|segment| sizes.get(&segment.offsets.start) == Some(&segment.size))
 }
 
 fn own_claim(backend: &dyn Backend, folder: &Path, entries: &[Entry]) -> Result<Option<ClosedFolder>> {

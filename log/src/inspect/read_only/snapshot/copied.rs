@@ -33,6 +33,7 @@ use crate::inspect::read_only::losses::list;
 use crate::kafka::config::is_broker_dir;
 use crate::kafka::topic_name::DirKind;
 use crate::own_files::{BACKUP_MANIFEST, PENDING_PREFIX, TOPIC_CHANGES, deletion_marker, removal_marker};
+use crate::sync::env;
 
 /// Returns whether a closed store has the `kseg-topics.changes` of another run. Its own would not contradict the manifest.
 pub(super) fn has_other_run(files: &Files, stored: &Stored) -> Result<bool> {
@@ -255,9 +256,10 @@ impl DirSnapshot {
         let other = self.marker_stat().or(self.files.topics.stamp.stat());
         let stats = [Stamp::of(backend, &folder.path)?.stat(), self.files.manifest.stamp.stat(), other];
         let [Some(own), Some(copied), Some(other)] = stats else { return Ok(false) };
-        if changed(own) > changed(copied).min(changed(other)) {
-            return Ok(false);
-        }
+
+        // A folder from the future was changed before the clock was set back, and so before the copy.
+        let (copied_at, now) = (changed(copied).min(changed(other)), env::now());
+        let is_newer = changed(own) > copied_at && !(copied_at <= now && now < changed(own));
 
         let id = match read_topic_id(backend, &folder.path) {
             Err(Error::Io(error)) if error.is_resource_limit() => return Err(error.into()),
@@ -265,7 +267,9 @@ impl DirSnapshot {
             Ok(id) => id,
         };
         // The checkpoint can still have the entry of a deleted topic, so it speaks only for a folder without an id.
-        let Some(id) = id else { return Ok(!is_checkpointed && !has_own_checkpoint(backend, &folder.path)) };
+        let Some(id) = id else {
+            return Ok(!is_newer && !is_checkpointed && !has_own_checkpoint(backend, &folder.path));
+        };
 
         // A marker names the id of its topic, so the next open removes only a folder that has one.
         if folder.state == FolderState::Deleted {
@@ -275,7 +279,7 @@ impl DirSnapshot {
         // The tool lists only the partitions that it opens, so the closed state can have a foreign folder of its own.
         let was_copied = has_preserved_time(other) && changed(own) != own.modified;
         let is_of_closed_state = was_copied && own.modified <= copied.modified;
-        Ok(manifest.deleted.contains(&id) || !is_of_closed_state)
+        Ok(manifest.deleted.contains(&id) || !(is_newer || is_of_closed_state))
     }
 
     /// Returns the names of the shared files and the folders that are left over. The file that reveals the former comes last.
