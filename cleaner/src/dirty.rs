@@ -139,14 +139,9 @@ impl Sections {
         }
     }
 
-    /// Returns the sum of the clean and cleanable bytes. The uncleanable section is excluded.
-    pub fn total_bytes(&self) -> u64 {
-        self.clean_bytes.saturating_add(self.cleanable_bytes)
-    }
-
-    /// Returns the cleanable bytes divided by [`total_bytes`](Self::total_bytes), or 0 if the total is 0.
+    /// Returns the share of the cleanable bytes in the clean and cleanable ones, or 0 if there are none.
     pub fn cleanable_ratio(&self) -> f64 {
-        match self.total_bytes() {
+        match self.clean_bytes.saturating_add(self.cleanable_bytes) {
             0 => 0.0,
             total => self.cleanable_bytes as f64 / total as f64,
         }

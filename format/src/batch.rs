@@ -254,15 +254,6 @@ impl<'a> CheckedBatch<'a> {
         self.batch.as_bytes()
     }
 
-    /// Returns the base offset, decompressing a legacy message if necessary.
-    ///
-    /// # Errors
-    /// See [`Batch::base_offset_deep`].
-    #[doc(hidden)]
-    pub fn base_offset_deep(&self, scratch: &mut Vec<u8>, limit: usize) -> Result<Offset, DecodeError> {
-        self.batch.base_offset_deep(scratch, limit)
-    }
-
     /// Returns an iterator over the records, decompressing up to `limit` bytes into `scratch` if necessary.
     ///
     /// # Errors

@@ -561,7 +561,7 @@ fn commit_to_tail(dir: &StoreDir, log: &StoreLog) -> kseg_log::Result<()> {
     let mut commits = [Commit::new(log, log.appended_end(), vec![&mut writer], None)];
     dir.commit_through_journal(&mut commits).map_err(|abort| abort.error)?;
 
-    let [error] = commits.map(|commit| commit.into_outcome().error);
+    let [error] = commits.map(|mut commit| commit.take_outcome().error);
     writer.clear();
     error.map_or(Ok(()), |error| Err(*error))
 }

@@ -13,11 +13,10 @@ use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::internal::Readers;
 use kseg_io_backends::{Held, IoError, Kind, wait_all};
 use kseg_log::directory::{CLUSTER_METADATA_TOPIC, LoadOptions};
-use kseg_log::internal::files::STORE_DEFAULTS;
 use kseg_log::internal::files::dir_lock::{self, LOCK};
-use kseg_log::internal::inspect::CopyManifest;
+use kseg_log::internal::files::{STORE_DEFAULTS, SavedConfig};
+use kseg_log::internal::inspect::{CopyManifest, is_closed_dir};
 use kseg_log::internal::own_files::UNFINISHED_COPY;
-use kseg_log::internal::store::is_closed_store;
 use kseg_log::{LogDir, LogDirOptions};
 use kseg_repair::Repair;
 use kseg_store::internal::{
@@ -286,7 +285,9 @@ impl Target {
         }
         self.lock = None;
 
-        if !is_closed_store(&*self.backend, &self.dir) {
+        let saved = SavedConfig::read(&*self.backend, &self.dir);
+        let has_defaults = saved.is_ok_and(|saved| saved.defaults.contains_key("retention.ms"));
+        if !has_defaults || !is_closed_dir(&*self.backend, &self.dir).map_err(Error::local)? {
             // No maintenance must run, because retention could delete restored records before anyone has seen them.
             let builder = Store::builder().custom_backend(Arc::clone(&self.backend));
             let builder = builder.maintenance_interval(std::time::Duration::MAX);

@@ -119,13 +119,13 @@ fn young_segment_before_the_first_dirty_offset_does_not_matter() {
 fn a_segment_split_by_the_checkpoint_counts_in_both_sections() {
     let sections = TestLog::new(4, 100).checkpoint(15).sections(&Rules::default(), 5000);
     assert_eq!((sections.clean_bytes, sections.cleanable_bytes), (200, 200));
-    assert_eq!((sections.total_bytes(), sections.cleanable_ratio()), (400, 0.5));
+    assert_eq!((sections.clean_bytes + sections.cleanable_bytes, sections.cleanable_ratio()), (400, 0.5));
 }
 
 #[test]
 fn log_without_bytes_has_ratio_zero() {
     let sections = TestLog::new(1, 0).sections(&Rules::default(), 5000);
-    assert_eq!((sections.total_bytes(), sections.cleanable_ratio()), (0, 0.0));
+    assert_eq!((sections.clean_bytes + sections.cleanable_bytes, sections.cleanable_ratio()), (0, 0.0));
 }
 
 #[test]
@@ -137,7 +137,8 @@ fn extreme_numbers_do_not_overflow() {
     assert_eq!(sections.compaction_delay_ms, 0);
     let sections = log.sections(&Rules { max_compaction_lag_ms: 0, ..Rules::default() }, i64::MAX);
     assert_eq!(sections.compaction_delay_ms, i64::MAX as u64 - 1000);
-    assert_eq!(sections.total_bytes(), u64::MAX);
+    assert_eq!(sections.clean_bytes.saturating_add(sections.cleanable_bytes), u64::MAX);
+    assert!((0.0..=1.0).contains(&sections.cleanable_ratio()));
 }
 
 proptest! {

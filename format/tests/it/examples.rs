@@ -205,7 +205,7 @@ fn a_legacy_lz4_wrapper_of_two_messages() {
     let batch = Batch::parse(&bytes).unwrap().verify().unwrap();
     assert_eq!(batch.base_offset(), None);
     let mut scratch = Vec::new();
-    assert_eq!(batch.base_offset_deep(&mut scratch, 1 << 20), Ok(Offset::new(10)));
+    assert_eq!(Batch::parse(&bytes).unwrap().base_offset_deep(&mut scratch, 1 << 20), Ok(Offset::new(10)));
     assert_eq!(offsets(&bytes), [10, 11]);
     assert_eq!(timestamps(&bytes), [Some(T0), Some(T0 + 5)]);
     bytes[..8].fill(0);

@@ -74,8 +74,7 @@ impl<T> SlotTable<T> {
     }
 
     /// Returns whether no operation is in flight.
-    #[doc(hidden)]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 

@@ -178,11 +178,6 @@ impl<'l, B: Buffered> Commit<'l, B> {
     }
 
     /// Returns the result.
-    pub fn into_outcome(mut self) -> Outcome<B> {
-        self.take_outcome()
-    }
-
-    /// Works like [`into_outcome`](Self::into_outcome) without moving the commit.
     #[inline]
     pub fn take_outcome(&mut self) -> Outcome<B> {
         debug_assert!(self.gate.is_none(), "a finished commit holds no gate");

@@ -4,7 +4,7 @@
 //!
 //! | To | Use |
 //! |---|---|
-//! | Open a store's directory | [`StoreDir::open`], or `open_store` of `kseg-repair`, then [`StoreDir::limit_tails`] |
+//! | Open a store's directory | [`StoreDir::open_closed`] or else [`StoreDir::open`], then [`StoreDir::limit_tails`] |
 //! | Commit to many logs with one sync | [`Commit`] with [`StoreDir::commit_through_journal`] |
 //! | Commit to a segment | [`Commit`] with [`commit_to_segments`] |
 //! | Flush many logs at once | [`ensure_all_durable`] |
@@ -33,12 +33,9 @@ pub use crate::embedded::dir_shared::resume::ClosedLog;
 pub use crate::embedded::partition::tail::{Frozen, Sizes};
 use crate::error::Result;
 pub use crate::error::class::{ErrorClass, is_permission_denied};
-use crate::files::config::saved::SavedConfig;
 pub use crate::files::config::saved::read_config_file;
 pub use crate::files::config::topics_file::LOST_SETTINGS;
-use crate::files::manifest;
 pub use crate::inspect::record_reader::files::FileSource;
-use crate::kafka::config::has_broker_files;
 pub use crate::kafka::dir::move_folder::move_entry;
 use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::partition::Log;
@@ -93,16 +90,4 @@ pub fn open_for_tool(path: &Path, options: LogDirOptions) -> Result<LogDir> {
 /// Discards the entries of the journal in `root` without a replay, and the manifest's claim to it. A closed store stays closed.
 pub fn forget_journal(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
     LogDir::forget_journal(backend, root)
-}
-
-/// Returns whether `path` is a cleanly closed store with saved defaults. Decodes neither its manifest nor its topics.
-pub fn is_closed_store(backend: &dyn Backend, path: &Path) -> bool {
-    let check = || -> Result<bool> {
-        Ok(manifest::is_closed(backend, path)?
-            && backend.names().stat(&path.join(LogDir::TOPICS_FILE))?.is_some()
-            && !has_broker_files(backend, path)?
-            && SavedConfig::read(backend, path)?.defaults.contains_key("retention.ms"))
-    };
-    // The open reports a file that cannot be read.
-    check().unwrap_or(false)
 }

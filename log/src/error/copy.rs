@@ -20,6 +20,11 @@ pub(crate) fn copy_of(error: &IoError) -> IoError {
     }
 }
 
+/// Returns a copy of a failed write or sync, for one of the callers that have shared it.
+pub(crate) fn device_error(cause: &IoError) -> Error {
+    copy_of(cause).with_verdict(Verdict::Damaged).into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -33,9 +38,4 @@ mod tests {
         assert_eq!((copy.at(), copy.size()), (Some(4096), Some(100)));
         assert_eq!(copy.to_string(), error.to_string());
     }
-}
-
-/// Returns a copy of a failed write or sync, for one of the callers that have shared it.
-pub(crate) fn device_error(cause: &IoError) -> Error {
-    copy_of(cause).with_verdict(Verdict::Damaged).into()
 }

@@ -70,7 +70,6 @@ use kseg_journal::Mark;
 
 pub use self::copy::CopyManifest;
 pub(crate) use self::cursor::ManifestCursor;
-pub(crate) use self::read::is_closed;
 pub use self::read::{Condition, Stored, check_version};
 pub(crate) use self::visit::record_visit;
 pub use self::writer::ManifestWriter;

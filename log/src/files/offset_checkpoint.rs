@@ -53,13 +53,18 @@ impl OffsetCheckpoint {
     /// [`Error::Io`](crate::Error::Io) if the read fails, or [`Error::Newer`](crate::Error::Newer).
     pub fn read(&mut self, names: &dyn Namespace) -> Result<BTreeMap<TopicPartition, Offset>> {
         let bytes = file_limits::CHECKPOINT.read(names, &self.path)?.unwrap_or_default();
-        match parse_offsets(&bytes) {
+        self.parse(&bytes)
+    }
+
+    /// Works like [`read`](Self::read) for a file with these `bytes`.
+    pub(crate) fn parse(&mut self, bytes: &[u8]) -> Result<BTreeMap<TopicPartition, Offset>> {
+        match parse_offsets(bytes) {
             Ok(offsets) => {
                 self.damage = None;
                 Ok(offsets)
             }
             Err(error) => {
-                refuse_newer(&self.path, &bytes)?;
+                refuse_newer(&self.path, bytes)?;
                 let error = error.in_file(&self.path);
                 if self.damage.as_ref() != Some(&error) {
                     warn!(%error, "treating corrupt checkpoint as empty");

@@ -17,6 +17,7 @@ pub use broker::BrokerConfig;
 pub use cluster::{AssignedReplica, ClusterMetadata, NodeAssignment};
 pub(crate) use resolved::pairs;
 pub use resolved::{ConfigOrigin, ResolvedConfig};
+pub(crate) use resolver::ConfigFiles;
 pub use resolver::ConfigResolver;
 pub use sources::ConfigSources;
 pub use sources::has_broker_files;

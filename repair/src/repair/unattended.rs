@@ -5,8 +5,8 @@
 //! | A store that does not open | [`repair_store`] |
 //! | A plain copy of a running store | [`repair_store_into`] with [`Accept::NewestOnly`] |
 //! | A partition that a running store cannot open | [`repair_unopened`] |
-//! | A partition whose repair does not fit on the disk | [`open_store`] leaves it to [`KnownDamage`] |
-//! | The journal or one of its partitions, on a full disk | [`open_store`] |
+//! | A partition whose repair does not fit on the disk | [`SURVEYOR`] leaves it to [`KnownDamage`] |
+//! | The journal or one of its partitions, on a full disk | [`SURVEYOR`] |
 //! | An open partition | [`KnownDamage`] |
 //!
 //! All of them find and fill holes as [`Repair`] does. They record a loss in the manifest before they change a segment.
@@ -48,7 +48,7 @@ use kseg_log::{LogDir, Result};
 use kseg_segment::FileKind;
 
 pub use self::known::{Damage, KnownDamage};
-pub use self::open::open_store;
+pub use self::open::SURVEYOR;
 use self::segment::SegmentPlan;
 use super::action::{Action, Save};
 use super::files::Files;

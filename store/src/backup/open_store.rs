@@ -193,12 +193,14 @@ impl Source for OpenStore {
         if *closed {
             return Err(self.catalog.closed_error());
         }
-        if self.id()?.is_none() {
-            let _permit = Permit::new();
-            let id = format!("{:016x}{:016x}\n", random(), random());
-            let written = self.backend().names().replace(&self.path().join(ID_FILE), id.as_bytes());
-            self.catalog.unless_disk_full(written.map_err(Error::storage))?;
+        if let Some(id) = self.id()? {
+            return Ok(Some(id));
         }
+
+        let _permit = Permit::new();
+        let id = format!("{:016x}{:016x}\n", random(), random());
+        let written = self.backend().names().replace(&self.path().join(ID_FILE), id.as_bytes());
+        self.catalog.unless_disk_full(written.map_err(Error::storage))?;
         self.id()
     }
 }

@@ -7,14 +7,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::{BackendSpec, Engine, Kind, StdBackend};
+use kseg_io_backends::{BackendSpec, Engine, Entry, Kind, StdBackend};
 use kseg_log::config::{ConfigOrigin, ConfigResolver, ConfigSources};
 use kseg_log::directory::{DirContents, parse_dir_name};
+use kseg_log::internal::files::{Condition, SavedConfig};
 use kseg_log::internal::inspect::{DirSnapshot, DirState, check_version};
-use kseg_log::internal::store::is_closed_store;
+use kseg_log::internal::own_files::RESTORE_STAGING;
+use kseg_log::internal::store::StoreDir;
 use kseg_log::runtime::{Scheduler, ThreadScheduler};
 use kseg_log::{LogConfig, LogDir, LogDirOptions};
-use kseg_repair::internal::unattended::{Accept, open_store, repair_store_into};
+use kseg_repair::internal::unattended::{Accept, SURVEYOR, repair_store_into};
 
 use crate::handles::store::Shared;
 use crate::open::{import, recovery};
@@ -266,7 +268,9 @@ impl StoreBuilder {
             BackendChoice::Custom(backend) => backend.clone(),
             BackendChoice::Named(_) => Arc::new(StdBackend::new()),
         };
-        let backend = Arc::new(ReserveBackend::new(&Reserve::find(Arc::clone(&backend), backend, path)));
+        let reserve = Reserve::new(Arc::clone(&backend), backend, path);
+        reserve.find();
+        let backend = Arc::new(ReserveBackend::new(&reserve));
 
         let mut steps = Vec::new();
         let accept = if self.limits.self_repair { Accept::Unattended } else { Accept::NewestOnly };
@@ -330,6 +334,7 @@ impl StoreBuilder {
         let backend = self.open_backend(|spec| {
             // The probe writes a temporary file, so it must not run in a directory that is refused.
             backup::finish_interrupted(&StdBackend::new(), path)?;
+            refuse_nested(&StdBackend::new(), path)?;
             inspect(&StdBackend::new(), path, self.create, found)?;
             Ok(spec.open_in(path).map_err(Error::invalid)?.backend)
         })?;
@@ -337,31 +342,18 @@ impl StoreBuilder {
             BackendChoice::Named(_) if backend.name() != "memory" => Arc::new(StdBackend::new()),
             _ => backend.clone(),
         };
-        check_version(&*outside, path)?;
-        backup::finish_interrupted(&*outside, path)?;
-        let reserve = Reserve::find(backend, outside, path);
+        let reserve = Reserve::new(backend, outside, path);
         let backend: Arc<dyn Backend> = Arc::new(ReserveBackend::new(&reserve));
-        let defaults =
-            inspect(&*backend, path, self.create, found).map_err(|error| explain(&*backend, path, error))?;
-        let options = LogDirOptions {
-            config: if purpose == Purpose::Import { base_config() } else { defaults },
-            scheduler: Arc::new(DirScheduler(start_scheduler()?)),
-            shutdown_threads: 4,
-            journal_bytes: Some(self.limits.journal_bytes),
-            ..LogDirOptions::new(backend.clone())
-        };
         let (timer, scheduler) = (start_scheduler()?, backup::Standby::new(start_scheduler()?));
-        let repair_backend =
-            self.limits.self_repair.then(|| Arc::new(ReserveBackend::buffered(&reserve)) as _);
-        let dir = open_store(path, options, repair_backend).map_err(|error| match error {
-            kseg_log::Error::Topics { .. } => explain(&*backend, path, error.into()),
-            other => other.into(),
-        })?;
+
+        let (dir, entries) = self.open_dir(path, &backend, &reserve, purpose, found)?;
         let backend = dir.anchor().wrap_relieved(backend);
         reserve.anchor(dir.anchor());
-        let entries = backend.names().list_names(path).map_err(Error::storage)?;
+        let entries = entries.map_or_else(|| backend.names().list_names(path), Ok).map_err(Error::storage)?;
         reserve.holds.remove_leftovers(&*backend, &entries).map_err(Error::storage)?;
-        import::remove_staging(&*backend, path)?;
+        if entries.iter().any(|entry| entry.name == RESTORE_STAGING) {
+            import::remove_staging(&*backend, path)?;
+        }
         let overflow = Overflow::load(backend.clone(), path)?;
         let archive = self.archive.map(|archive| archive.connect());
         let catalog = Arc::new(Catalog::new(
@@ -407,6 +399,49 @@ impl StoreBuilder {
             Box::new(is_postponed),
         );
         Ok(Store { shared, recovery })
+    }
+
+    /// Locks the directory, and replays its journal. Also returns its entries, if it was closed and they are still known.
+    fn open_dir(
+        &self,
+        path: &Path,
+        backend: &Arc<dyn Backend>,
+        reserve: &Arc<Reserve>,
+        purpose: Purpose,
+        found: &mut Findings,
+    ) -> Result<(StoreDir, Option<Vec<Entry>>)> {
+        let mut options = LogDirOptions {
+            config: base_config(),
+            scheduler: Arc::new(DirScheduler(start_scheduler()?)),
+            shutdown_threads: 4,
+            journal_bytes: Some(self.limits.journal_bytes),
+            ..LogDirOptions::new(backend.clone())
+        };
+        let convert = |error: kseg_log::Error| match error {
+            kseg_log::Error::Topics { .. } => explain(&**backend, path, error.into()),
+            other => other.into(),
+        };
+
+        refuse_nested(&**backend, path)?;
+        let mut entries = None;
+        let on_lock = |listed: &[Entry]| reserve.adopt(entries.insert(listed.to_vec()));
+        if let Some(dir) = StoreDir::open_closed(path, options.clone(), SURVEYOR, on_lock) {
+            return Ok((dir.map_err(convert)?, entries));
+        }
+
+        check_version(&*reserve.outside, path)?;
+        backup::finish_interrupted(&*reserve.outside, path)?;
+        reserve.find();
+        let defaults = inspect(&**backend, path, self.create, found)
+            .map_err(|error| explain(&**backend, path, error))?;
+        if purpose == Purpose::Serve {
+            options.config = defaults;
+        }
+
+        let repair_backend =
+            self.limits.self_repair.then(|| Arc::new(ReserveBackend::buffered(reserve)) as _);
+        let dir = StoreDir::open_repairing(path, options, SURVEYOR, repair_backend.as_ref());
+        Ok((dir.map_err(convert)?, None))
     }
 
     /// Opens a store or a broker's directory without locking or modifying it. Only the backend option applies.
@@ -456,19 +491,25 @@ fn explain(backend: &dyn Backend, path: &Path, error: Error) -> Error {
     }
 }
 
+fn refuse_nested(backend: &dyn Backend, path: &Path) -> Result<()> {
+    let is_store = |dir: &Path| matches!(backend.names().stat(&dir.join(LogDir::TOPICS_FILE)), Ok(Some(_)));
+    if !path.parent().is_some_and(is_store) {
+        return Ok(());
+    }
+
+    let reason = "the path is inside another store; open its parent or use a separate directory";
+    Err(Error::invalid(format!("{}: {reason}", path.display())))
+}
+
 /// Checks that it is safe to write to `path`, and returns the directory defaults to open it with.
 fn inspect(backend: &dyn Backend, path: &Path, may_create: bool, found: &mut Findings) -> Result<LogConfig> {
     let refuse = |reason: &str| Err(Error::invalid(format!("{}: {reason}", path.display())));
     let has = |dir: &Path, file| matches!(backend.names().stat(&dir.join(file)), Ok(Some(_)));
-    if path.parent().is_some_and(|parent| has(parent, LogDir::TOPICS_FILE)) {
-        return refuse("the path is inside another store; open its parent or use a separate directory");
-    }
+
     match LogDir::inspect(backend, path)? {
         DirContents::Missing | DirContents::Empty | DirContents::Other if !may_create => {
             return refuse("there is no store here, and the options do not allow creating one");
         }
-        // The open checks the rest under its lock.
-        DirContents::DataDir if is_closed_store(backend, path) => return Ok(base_config()),
         DirContents::DataDir => {
             let snapshot = DirSnapshot::read(backend, path)?;
             found.is_live_copy = snapshot.state() == DirState::CopyOfOpen;
@@ -477,6 +518,16 @@ fn inspect(backend: &dyn Backend, path: &Path, may_create: bool, found: &mut Fin
             if snapshot.state() == DirState::CopyOverOpen {
                 return Ok(base_config());
             }
+            // The open checks the rest under its lock.
+            let is_closed = snapshot.has_spent_journal && snapshot.stored.condition == Condition::Current;
+            let has_defaults = |saved: SavedConfig| saved.defaults.contains_key("retention.ms");
+            if is_closed
+                && has(path, LogDir::TOPICS_FILE)
+                && SavedConfig::read(backend, path).is_ok_and(has_defaults)
+            {
+                return Ok(base_config());
+            }
+
             let resolver = ConfigResolver::read(backend, path, &ConfigSources::default())?;
             resolver.check_unique_ids(path)?;
             if resolver.is_broker_dir() {

@@ -20,10 +20,9 @@ use std::sync::Arc;
 
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_io_backends::internal::DirAnchor;
-use kseg_io_backends::{Backend, IoError, Op, OpenHow, Verdict};
+use kseg_io_backends::{Backend, Entry, IoError, Op, OpenHow, Verdict};
 use kseg_log::directory::{DirKind, parse_dir_name};
 use kseg_log::internal::own_files;
-use kseg_log::internal::store::is_closed_store;
 
 pub(crate) use self::backend::ReserveBackend;
 use crate::space::holds::Holds;
@@ -174,17 +173,9 @@ fn is_full(error: &IoError) -> bool {
 }
 
 impl Reserve {
-    /// Finds the spares in `dir`. Changes nothing, because the directory is not locked yet.
-    pub(crate) fn find(backend: Arc<dyn Backend>, outside: Arc<dyn Backend>, dir: &Path) -> Arc<Reserve> {
-        // Opening the directory reports the error, unless it does not exist yet.
-        let names = backend.names();
-        // A spare with contents is left from an interrupted rename. A clean shutdown has none, so no lengths are needed.
-        let was_clean = is_closed_store(&*backend, dir);
-        let entries = if was_clean { names.list_names(dir) } else { names.list(dir) }.unwrap_or_default();
-
-        let empty = entries.iter().filter(|entry| entry.len == 0);
-        let present = empty.filter_map(|entry| entry.name.to_str()?.strip_prefix(PREFIX)?.parse().ok());
-        let spares = Mutex::new(Spares { present: present.collect(), ..Spares::default() });
+    /// Returns a reserve that knows no spares yet.
+    pub(crate) fn new(backend: Arc<dyn Backend>, outside: Arc<dyn Backend>, dir: &Path) -> Arc<Reserve> {
+        let spares = Mutex::new(Spares::default());
         let anchored = Mutex::new(backend.clone());
         Arc::new(Reserve {
             outside,
@@ -195,6 +186,19 @@ impl Reserve {
             spares,
             short: AtomicUsize::new(0),
         })
+    }
+
+    /// Finds the spares. Changes nothing, because the directory is not locked yet.
+    pub(crate) fn find(&self) {
+        // Opening the directory reports the error, unless it does not exist yet.
+        self.adopt(&self.backend.names().list(&self.dir).unwrap_or_default());
+    }
+
+    /// Takes the spares among `entries`. One with contents is left from an interrupted rename, so a closed store needs no lengths.
+    pub(crate) fn adopt(&self, entries: &[Entry]) {
+        let empty = entries.iter().filter(|entry| entry.len == 0);
+        let present = empty.filter_map(|entry| entry.name.to_str()?.strip_prefix(PREFIX)?.parse().ok());
+        self.spares.lock().present = present.collect();
     }
 
     /// Restricts the reserve to threads with a [`Permit`], and completes it if there is space.

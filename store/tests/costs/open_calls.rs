@@ -66,7 +66,7 @@ fn count(topics: u32, partitions: u32) -> Counts {
 #[test]
 fn the_calls_of_a_short_program_do_not_grow_with_the_topics() {
     let expected = [
-        ("open", 98, 0),
+        ("open", 45, 0),
         ("first append", 31, 1),
         ("close", 21, 1),
         ("first read", 31, 0),

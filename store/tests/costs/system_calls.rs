@@ -140,7 +140,7 @@ fn a_log_that_is_only_read_takes_no_sync() {
 }
 
 /// The numbers of topics and of the partitions of each, in stores whose short runs must have the same limits.
-const SHAPES: [(usize, u32); 4] = [(1, 1), (60, 1), (200, 1), (1, 200)];
+const SHAPES: [(usize, u32); 4] = [(1, 1), (9, 1), (100, 1), (1, 100)];
 
 fn append_to_store(path: &Path) {
     let store = Store::open(path).unwrap();
@@ -178,8 +178,8 @@ fn a_short_run_of_any_store_stays_within_its_budget() {
 
     let Some(mut runs) = runs.map(Vec::into_iter) else { return };
     for _ in SHAPES {
-        shortest(runs.by_ref().take(RUNS).collect()).assert_within(1, 2, 420);
-        shortest(runs.by_ref().take(RUNS).collect()).assert_within(1, 0, 400);
+        shortest(runs.by_ref().take(RUNS).collect()).assert_within(1, 2, 270);
+        shortest(runs.by_ref().take(RUNS).collect()).assert_within(1, 0, 230);
     }
 }
 

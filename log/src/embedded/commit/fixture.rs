@@ -98,7 +98,7 @@ impl Fixture {
         let mut commits = [Commit::new(log, log.appended_end(), writers.iter_mut().collect(), first_atomic)];
         let transaction = self.dir.commit_through_journal(&mut commits);
 
-        let [error] = commits.map(|commit| commit.into_outcome().error);
+        let [error] = commits.map(|mut commit| commit.take_outcome().error);
         writers.iter_mut().for_each(BatchWriter::clear);
         (error.map_or(Ok(()), |error| Err(*error)), transaction)
     }

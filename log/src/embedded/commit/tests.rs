@@ -30,7 +30,7 @@ fn a_commit_that_leaves_its_transaction_keeps_its_plain_batches() {
     commits[0].leave_transaction();
     fixture.dir.commit_through_journal(&mut commits).unwrap();
 
-    assert_eq!(commits.map(|commit| commit.into_outcome().end.get()), [1]);
+    assert_eq!(commits.map(|mut commit| commit.take_outcome().end.get()), [1]);
     writers.iter_mut().for_each(|writer| writer.clear());
     assert_eq!(fixture.ends(0), [0, 0, 1]);
 }

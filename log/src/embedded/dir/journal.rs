@@ -158,9 +158,9 @@ fn new_commit<'l, 'w>(
 }
 
 /// Commits the durable records of a log without replicas, and returns the result of its `commit`.
-fn finish(commit: Commit<'_, &mut BatchWriter>) -> Result<()> {
+fn finish(mut commit: Commit<'_, &mut BatchWriter>) -> Result<()> {
     let log = commit.log;
-    let error = commit.into_outcome().error;
+    let error = commit.take_outcome().error;
 
     log.inner.commit_below(|| log.inner.store.journal.end());
     error.map_or_else(|| log.inner.check_no_dropped_records(), |error| Err(*error))

@@ -36,7 +36,7 @@ impl OfflineReplay {
         opening.recovery.on_gap = on_gap;
         opening.starts_watermarks = false;
         opening.visits_standalone_logs = true;
-        let LockedDir(mut dir) =
+        let LockedDir(mut dir, _) =
             LogDir::prepare_with(path, options, opening, |_, _| Ok(Box::new(HeldByCaller)))?;
         let is_broker_dir = dir.config.lock().is_broker_dir();
         dir.is_broker_dir = is_broker_dir;

@@ -3,16 +3,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::checkpoint::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::metadata_files::CleanShutdown;
+use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
 use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::internal::DirAnchor;
-use kseg_io_backends::{Backend, Kind};
+use kseg_io_backends::{Backend, Entry, Kind};
 
 use super::DirStore;
 use super::repairer::Repairer;
 use super::replay::ReplayRepair;
-use super::resume::trusts_folders;
 use crate::embedded::dir_shared::SharedStore;
 use crate::embedded::journal::SharedJournal;
 use crate::error::Result;
@@ -22,13 +20,12 @@ use crate::inspect::read_only::remains::Inspector;
 use crate::inspect::read_only::snapshot::{DirSnapshot, DirState};
 use crate::kafka::config::has_broker_files;
 use crate::kafka::dir::checkpoints::CheckpointedOffsets;
-use crate::kafka::dir::open::Opening;
+use crate::kafka::dir::open::{Opening, Seized};
 use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::settings::DirSettings;
-use crate::own_files::STATE;
-use crate::own_files::{MANIFEST, TOPICS};
+use crate::own_files::{BACKUP_STAGING, MANIFEST, STATE, STORE_ID, TOPICS};
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::removals::Removals;
 use crate::sync::Mutex;
@@ -49,6 +46,30 @@ impl LogDir {
             repairer.zip(repair_backend).map(|(repairer, backend)| ReplayRepair { repairer, backend });
         let lacks_room = repair.is_some() && locked.0.lacks_room_for_replay()?;
         locked.begin_with(repair.filter(|_| lacks_room))
+    }
+
+    /// See [`StoreDir::open_closed`](crate::embedded::store_api::StoreDir::open_closed).
+    pub(crate) fn open_closed_store(
+        path: &Path,
+        mut options: LogDirOptions,
+        repairer: &'static dyn Repairer,
+        on_lock: impl FnOnce(&[Entry]),
+    ) -> Option<Result<LogDir>> {
+        // The lock must not create its file in another kind of directory.
+        options.backend.names().stat(&path.join(STORE_ID)).ok()??;
+        options.backend.check_dir(path).ok()?;
+
+        let mut opening = Opening::new(Mode::Store, &mut options);
+        opening.recovery.repairer = Some(repairer);
+        let seized = Seized::new(path, options, dir_lock::lock).ok()?;
+        if !seized.snapshot.is_undisturbed() || seized.snapshot.has_file(BACKUP_STAGING) {
+            return None;
+        }
+
+        on_lock(seized.snapshot.entries().ok()?);
+        let locked = seized.prepare(opening).ok()?;
+        let has_own_defaults = locked.config().lock().saved.defaults.contains_key("retention.ms");
+        has_own_defaults.then(|| locked.begin_with(None))
     }
 
     /// See [`open_for_tool`](crate::embedded::store_api::open_for_tool).
@@ -105,9 +126,13 @@ impl StoreFiles {
         Ok(StoreFiles {
             wants_watermarks: !is_only_copy
                 && (opening.starts_watermarks || snapshot.has_file(HIGH_WATERMARKS)),
-            trusts_folders: is_only_copy && snapshot.is_closed() && trusts_folders(&snapshot.stored),
+            trusts_folders: is_only_copy && snapshot.is_undisturbed(),
             snapshot,
         })
+    }
+
+    pub(crate) fn snapshot(&self) -> &DirSnapshot {
+        &self.snapshot
     }
 
     /// Adds the ends of the claims to the `offsets` of Kafka's checkpoints, which a store lets lag or does not write.
@@ -149,11 +174,7 @@ impl StoreFiles {
         let had_journal = kseg_journal::internal::FILE_NAMES.iter().any(|name| snapshot.has_file(name));
         let was_live_copy = snapshot.state() == DirState::CopyOfOpen;
         let identity = snapshot.identity();
-        let has_usual_files = [RECOVERY_POINTS, LOG_STARTS].iter().all(|name| snapshot.has_file(name))
-            && !snapshot.has_file(CleanShutdown::FILE_NAME);
-        let was_undisturbed =
-            was_current && snapshot.has_spent_journal && has_usual_files && !snapshot.may_be_copied();
-
+        let was_undisturbed = snapshot.is_undisturbed();
         let DirSnapshot { has_spent_journal, may_have_had_journal, .. } = snapshot;
         let is_closed = snapshot.is_closed();
         let manifest = ManifestWriter::new(options.backend.clone(), path, snapshot.into_stored(), is_closed);

@@ -10,8 +10,8 @@
 //! When a store with more than 8 partitions shuts down, it saves the offsets of each partition, and a checksum of the
 //! file names and sizes in its folder. The next open leaves a partition closed in these cases:
 //!
-//! - The store has more than 64 partitions, the last shutdown was clean, the folder exists, and no broker or repair
-//!   has opened the directory since. The folder is not read.
+//! - The last shutdown was clean, the folder exists, the directory is not a copy, and no broker or repair has opened it since.
+//!   The folder is not read.
 //! - Otherwise, the names and sizes in its folder are unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,6 @@ use crate::embedded::dir_shared::resume::{ClosedLog, Due, Entry, Key, Table, rec
 use crate::embedded::partition::resume::UnsyncedPoint;
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
-use crate::files::manifest::{Condition, Stored};
 use crate::files::offloaded::Offloaded;
 use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::partition::Log;
@@ -40,8 +39,8 @@ const PARTS_PER_LOG: u64 = 128;
 const PARTS_PER_FLUSH: u64 = 16;
 /// The number of partitions up to which all of them are opened at once.
 const EAGER_PARTITIONS: usize = 8;
-/// The number of partitions up to which each open lists their folders, and so reports a lost file at once.
-const LISTED_PARTITIONS: usize = 64;
+/// The number of folders for each thread that lists them.
+const FOLDERS_PER_THREAD: usize = 64;
 const LIST_THREADS: usize = 4;
 
 impl DirInner {
@@ -100,11 +99,6 @@ impl LogDir {
     }
 }
 
-/// Returns whether a store with this manifest is opened without a visit to its folders, if it was closed cleanly.
-pub(super) fn trusts_folders(stored: &Stored) -> bool {
-    stored.condition == Condition::Current && stored.manifest.partitions.len() > LISTED_PARTITIONS
-}
-
 impl DirInner {
     /// See [`StoreDir::find_untouched`](crate::embedded::store_api::StoreDir::find_untouched).
     pub(crate) fn find_untouched(&self) -> Result<BTreeMap<TopicPartition, ClosedLog>> {
@@ -115,8 +109,11 @@ impl DirInner {
             return Ok(BTreeMap::new());
         }
         let found = Mutex::new(BTreeMap::new());
-        let threads =
-            if self.store.trusts_folders || partitions.len() <= LISTED_PARTITIONS { 1 } else { LIST_THREADS };
+        let threads = if self.store.trusts_folders {
+            1
+        } else {
+            partitions.len().div_ceil(FOLDERS_PER_THREAD).min(LIST_THREADS)
+        };
         for_each(threads, &partitions, |partition| {
             if let Some((listing, log)) = self.key(partition).and_then(|key| table.get(&key)?.closed)
                 && self.marks.lock().recovery_points.get(partition).is_some_and(|&point| point <= log.end)

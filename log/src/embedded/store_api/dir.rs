@@ -8,7 +8,7 @@ use crate::files::config::topics_file::Topic;
 use crate::kafka::dir::{LogDir, LogDirOptions, TopicSurvey};
 use crate::runtime::removals::Owner;
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_io_backends::{Backend, IoError};
+use kseg_io_backends::{Backend, Entry, IoError};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -42,6 +42,18 @@ impl StoreDir {
         repair_backend: Option<&Arc<dyn Backend>>,
     ) -> Result<StoreDir> {
         LogDir::open_for_store(path, options, Some(repairer), repair_backend).map(StoreDir)
+    }
+
+    /// Works like [`open_repairing`](Self::open_repairing) for a closed store whose shared files are as it has left them.
+    ///
+    /// Returns `None` for any other directory, which needs more checks first. Calls `on_lock` with the entries before any change.
+    pub fn open_closed(
+        path: &Path,
+        options: LogDirOptions,
+        repairer: &'static dyn Repairer,
+        on_lock: impl FnOnce(&[Entry]),
+    ) -> Option<Result<StoreDir>> {
+        Some(LogDir::open_closed_store(path, options, repairer, on_lock)?.map(StoreDir))
     }
 
     /// Works like [`LogDirOptions::recovery_bytes`] from now on. Call it after the logs are loaded.

@@ -44,7 +44,7 @@ pub struct SavedConfig {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_folder_settings: bool,
     /// The directory defaults that [`update_defaults`](Self::update_defaults) has kept.
-    pub(crate) defaults: Settings,
+    pub defaults: Settings,
     /// Topics created in a broker's directory, with their ids. The cluster has no configuration for them.
     pub(crate) local_topics: BTreeMap<String, String>,
     /// Topics of `LogDir::create_partition`, with their ids. They become a broker's if the directory does.

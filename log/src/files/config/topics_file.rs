@@ -203,8 +203,12 @@ impl Entry {
 pub struct Topics(pub BTreeMap<String, Topic>);
 
 impl Topics {
+    /// Reads the file and applies the change log.
     pub(crate) fn read(backend: &dyn Backend, dir: &Path, defaults: &LogConfig) -> Result<Topics> {
-        Ok(Self::read_with_log(backend, dir, defaults)?.0)
+        // A writer replaces the file before it removes the log, so this order misses no change.
+        let changes = file_limits::TOPICS.read(backend.names(), &dir.join(topic_changes::TOPIC_CHANGES))?;
+        let file = file_limits::TOPICS.read(backend.names(), &dir.join(TOPICS))?;
+        Ok(Topics::parse_with_saved(file.as_deref(), changes.as_deref(), dir, defaults)?.0)
     }
 
     /// Returns whether the file in `root` is missing or malformed. One with a later version is neither.
@@ -226,18 +230,6 @@ impl Topics {
         }
     }
 
-    /// Reads the file and applies the change log. Also returns the state of that log, and its changes to `kseg-config.json`.
-    pub(crate) fn read_with_log(
-        backend: &dyn Backend,
-        dir: &Path,
-        defaults: &LogConfig,
-    ) -> Result<(Topics, ChangeLog, SavedChange)> {
-        // A writer replaces the file before it removes the log, so this order misses no change.
-        let changes = file_limits::TOPICS.read(backend.names(), &dir.join(topic_changes::TOPIC_CHANGES))?;
-        let file = file_limits::TOPICS.read(backend.names(), &dir.join(TOPICS))?;
-        Topics::parse_with_saved(file.as_deref(), changes.as_deref(), dir, defaults)
-    }
-
     /// Parses the contents of both files in `dir`. Either may be missing.
     pub(crate) fn parse_with_log(
         file: Option<&[u8]>,
@@ -249,7 +241,7 @@ impl Topics {
         Ok((topics, log))
     }
 
-    fn parse_with_saved(
+    pub(crate) fn parse_with_saved(
         file: Option<&[u8]>,
         changes: Option<&[u8]>,
         dir: &Path,

@@ -63,27 +63,6 @@ pub(super) fn progress_frame(sequence: u64, manifest: &Manifest) -> Vec<u8> {
     if changes.is_empty() { changes } else { frame(sequence, &changes) }
 }
 
-/// Returns a manifest with only the changes of the progress frame in `file`. Does not check the other frames.
-pub(super) fn decode_progress(file: &[u8]) -> Option<Manifest> {
-    let mut rest = Decoder(file.get(HEADER_LEN..)?);
-    let mut last = None;
-    let frame = loop {
-        let frame = rest.0;
-        let sequence = rest.u64()?;
-        if last.replace(sequence) == Some(sequence) {
-            break frame;
-        }
-        rest.bytes()?;
-        rest.u32()?;
-    };
-
-    let mut manifest = Manifest::default();
-    for change in read_frame(frame)?.1 {
-        manifest.apply(change);
-    }
-    Some(manifest)
-}
-
 /// Returns a whole file.
 pub(super) fn encode(sequence: u64, manifest: &Manifest) -> Vec<u8> {
     [header(FORMAT_VERSION), frame_of(sequence, &manifest.snapshot())].concat()

@@ -6,12 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, OpenHow};
-use kseg_journal::internal::{Ending, ending};
 
 use super::codec::{self, FORMAT_VERSION, HEADER_LEN};
 use super::{Accepted, Manifest};
 use crate::error::{Error, Result};
-use crate::file_limits;
 use crate::files::legacy;
 use crate::own_files::MANIFEST;
 
@@ -110,16 +108,6 @@ impl Stored {
             ..self.clone()
         }
     }
-}
-
-/// Returns whether the store in `root` was closed, without decoding its claims. Other files can still show a visit.
-pub(crate) fn is_closed(backend: &dyn Backend, root: &Path) -> Result<bool> {
-    let file = file_limits::MANIFEST.read(backend.names(), &root.join(MANIFEST))?;
-    let progress = codec::decode_progress(&file.unwrap_or_default()).unwrap_or_default();
-    let Some(close) = progress.close else { return Ok(false) };
-
-    let is_reopened = close.is_journal_spent && ending(backend, root, progress.journal)? != Ending::AtMark;
-    Ok(!is_reopened && progress.visitor.is_none())
 }
 
 /// Fails if a later release has written the data directory `root`. Reads only the manifest's header.

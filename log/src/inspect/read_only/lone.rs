@@ -48,9 +48,12 @@ pub fn is_lone_log(backend: &dyn Backend, dir: &Path) -> bool {
 /// Fails if the directory's files cannot be read.
 pub fn has_standalone_log(backend: &dyn Backend, snapshot: &DirSnapshot, name: &str) -> Result<bool> {
     let Ok((partition, DirKind::Current)) = parse_dir_name(name) else { return Ok(false) };
-    let topic = snapshot.valid_topics()?.0.get(&partition.topic);
-    let is_listed = topic.is_some_and(|topic| partition.partition < topic.partitions)
-        || snapshot.claim(&partition).is_some()
+    let is_listed = snapshot.claim(&partition).is_some()
+        || snapshot
+            .valid_topics()?
+            .0
+            .get(&partition.topic)
+            .is_some_and(|topic| partition.partition < topic.partitions)
         || snapshot.checkpointed(RECOVERY_POINTS, &partition).is_some();
     // A cluster decides which folders are its partitions.
     if (is_listed && name == partition.to_string()) || snapshot.has_file(MetaProperties::FILE_NAME) {

@@ -17,6 +17,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kseg_format::checkpoint::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Entry, IoError};
@@ -32,8 +33,9 @@ use crate::files::config::topic_changes::ChangeLog;
 use crate::files::config::topics_file::{Topic, Topics};
 use crate::files::dir_lock;
 use crate::files::manifest::{Condition, CopyManifest, PartitionClaim, Stored, Visitor};
+use crate::kafka::config::{ConfigFiles, is_broker_dir};
 use crate::kafka::topic_name::DirKind;
-use crate::own_files::STATE;
+use crate::own_files::{STATE, TOPICS};
 use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 
@@ -241,6 +243,27 @@ impl DirSnapshot {
     /// Returns the entries of the directory, sorted by name.
     pub fn entries(&self) -> Result<&[Entry], IoError> {
         self.files.entries()
+    }
+
+    pub(crate) fn config_files(&self) -> Result<ConfigFiles<'_>> {
+        let Files { changes, topics, marker, .. } = &*self.files;
+        let has_broker_files = is_broker_dir(|name| Ok(self.files.has(name)), marker.get()?)?;
+        Ok(ConfigFiles {
+            changes: changes.get()?,
+            topics: topics.get()?,
+            has_broker_files,
+            entries: Some(self.entries()?),
+        })
+    }
+
+    /// Returns whether this is a closed store whose shared files are as that close has left them.
+    pub(crate) fn is_undisturbed(&self) -> bool {
+        let has_usual_files = [TOPICS, RECOVERY_POINTS, LOG_STARTS].iter().all(|name| self.files.has(name));
+        self.stored.condition == Condition::Current
+            && self.has_spent_journal
+            && has_usual_files
+            && !self.files.has(CleanShutdown::FILE_NAME)
+            && !self.may_be_copied()
     }
 
     /// Returns the broker epoch of the last clean shutdown.

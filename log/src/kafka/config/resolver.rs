@@ -3,6 +3,7 @@
 //! A directory belongs to a broker if it has `meta.properties`, `bootstrap.checkpoint`, a metadata log, a clean shutdown marker with a
 //! broker epoch, or an internal topic written by a broker. The metadata log counts only if its cluster and topic ids match.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -17,6 +18,7 @@ use super::sources::{BrokerSources, has_broker_files};
 use super::tiering::{Evidence, log_starts};
 use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig};
 use crate::error::{ConfigError, Error, Result};
+use crate::file_limits;
 use crate::files::config::folder_settings;
 use crate::files::config::folder_settings::FolderSettings;
 use crate::files::config::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig};
@@ -26,7 +28,7 @@ use crate::files::config::topics_file::{TOPICS, Topic, Topics};
 use crate::kafka::topic_name::{
     CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name, standalone_partition,
 };
-use crate::own_files::STATE;
+use crate::own_files::{STATE, TOPIC_CHANGES};
 
 /// The topic configuration of a data directory, merged from the sources listed in [`ConfigOrigin`].
 ///
@@ -72,6 +74,15 @@ pub struct ConfigResolver {
     seemingly_tiered: BTreeSet<String>,
 }
 
+/// The contents of a data directory that its configuration depends on.
+pub(crate) struct ConfigFiles<'f> {
+    pub(crate) changes: Option<&'f [u8]>,
+    pub(crate) topics: Option<&'f [u8]>,
+    pub(crate) has_broker_files: bool,
+    /// `None` if the directory has not been listed.
+    pub(crate) entries: Option<&'f [kseg_io_backends::Entry]>,
+}
+
 /// The configuration of a log without a data directory.
 pub(crate) struct SingleLog {
     pub(crate) config: LogConfig,
@@ -113,19 +124,29 @@ impl ConfigResolver {
         sources: &ConfigSources,
         defaults: &LogConfig,
     ) -> Result<Self> {
-        Self::with_known_ids(backend, dir, sources, defaults, |_| None)
+        let names = backend.names();
+        // A writer replaces the file before it removes the log, so this order misses no change.
+        let changes = file_limits::TOPICS.read(names, &dir.join(TOPIC_CHANGES))?;
+        let topics = file_limits::TOPICS.read(names, &dir.join(TOPICS))?;
+        let has_broker_files = has_broker_files(backend, dir)?;
+
+        let (changes, topics) = (changes.as_deref(), topics.as_deref());
+        let files = ConfigFiles { changes, topics, has_broker_files, entries: None };
+        Self::of_files(backend, dir, &files, sources, defaults, |_| None)
     }
 
-    /// Works like [`with_defaults`](Self::with_defaults), but does not read a folder's id if `known_id` returns it.
-    pub(crate) fn with_known_ids(
+    /// Works like [`with_defaults`](Self::with_defaults) with `files`. Does not read a folder's id if `known_id` returns it.
+    pub(crate) fn of_files(
         backend: &dyn Backend,
         dir: &Path,
+        files: &ConfigFiles<'_>,
         sources: &ConfigSources,
         defaults: &LogConfig,
         known_id: impl Fn(&TopicPartition) -> Option<Uuid>,
     ) -> Result<Self> {
         LogConfig::from_pairs(pairs(&sources.overrides))?;
-        let (topics, change_log, logged) = Topics::read_with_log(backend, dir, defaults)?;
+        let (topics, change_log, logged) =
+            Topics::parse_with_saved(files.topics, files.changes, dir, defaults)?;
         let mut saved = SavedConfig::read(backend, dir)?;
         logged.apply_to(&mut saved);
 
@@ -142,7 +163,7 @@ impl ConfigResolver {
             saved,
             undo_saved: SavedChange::default(),
             has_shared_values: false,
-            broker: BrokerSources::read(backend, dir, sources)?,
+            broker: BrokerSources::read(backend, dir, files.has_broker_files, sources)?,
             defaults: defaults.explicit_settings(),
             overrides: sources.overrides.clone(),
             folder_settings: BTreeMap::new(),
@@ -150,7 +171,10 @@ impl ConfigResolver {
             untracked_topics: BTreeSet::new(),
             seemingly_tiered: BTreeSet::new(),
         };
-        let entries = backend.names().list_names(dir)?;
+        let entries = match files.entries {
+            Some(entries) => Cow::Borrowed(entries),
+            None => Cow::Owned(backend.names().list_names(dir)?),
+        };
         if entries.iter().any(|entry| entry.name == STATE) {
             // The tool treats the folder of a standalone log as the directory of that log alone.
             let name = dir.file_name().unwrap_or_default();
@@ -160,7 +184,7 @@ impl ConfigResolver {
             resolver.set_folder_id(&partition, None);
         }
 
-        for entry in entries.into_iter().filter(|entry| entry.kind == Kind::Dir) {
+        for entry in entries.iter().filter(|entry| entry.kind == Kind::Dir) {
             let Some(Ok((partition, DirKind::Current))) = entry.name.to_str().map(parse_dir_name) else {
                 continue;
             };

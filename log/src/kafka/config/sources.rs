@@ -95,14 +95,20 @@ pub(crate) fn claim_broker_epoch(marker: &mut Vec<u8>) {
 
 impl BrokerSources {
     /// Reads the sources. A problem with one that the caller named is an error. Other problems are warnings.
-    pub(super) fn read(backend: &dyn Backend, dir: &Path, sources: &ConfigSources) -> Result<Self> {
-        let mut broker = BrokerSources { present: has_broker_files(backend, dir)?, ..Self::default() };
+    pub(super) fn read(
+        backend: &dyn Backend,
+        dir: &Path,
+        present: bool,
+        sources: &ConfigSources,
+    ) -> Result<Self> {
+        let mut broker = BrokerSources { present, ..Self::default() };
         let path = dir.join(MetaProperties::FILE_NAME);
         let parse = |bytes: Vec<u8>| {
             refuse_newer(&path, &bytes)?;
             MetaProperties::parse(&bytes).map_err(|source| Error::SmallFile { path: path.clone(), source })
         };
-        match file_limits::PROPERTIES.read(backend.names(), &path)?.map(parse) {
+        let meta = if present { file_limits::PROPERTIES.read(backend.names(), &path)? } else { None };
+        match meta.map(parse) {
             Some(Ok(meta)) => {
                 broker.is_zookeeper = meta.version == 0 && meta.node_id.is_some();
                 (broker.cluster_id, broker.node_id) = (meta.cluster_id, meta.node_id);

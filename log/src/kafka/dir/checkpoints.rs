@@ -9,12 +9,12 @@ use kseg_format::checkpoint::checkpoint_files::{
     CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS,
 };
 use kseg_format::{Offset, TopicPartition};
-use kseg_io_backends::Namespace;
 
 use super::{DirInner, LogDir};
 use crate::embedded::hooks;
 use crate::error::Result;
 use crate::files::offset_checkpoint::OffsetCheckpoint;
+use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::dir_shared::DirCheckpoints;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::cleaner_checkpoint::with_cleaner_checkpoint;
@@ -85,21 +85,17 @@ struct CheckpointFile {
 
 impl Checkpoints {
     /// Reads the files. They are durable if the last shutdown `was_clean`.
-    pub(super) fn read(
-        names: &dyn Namespace,
-        dir: &Path,
-        was_clean: bool,
-    ) -> Result<(Checkpoints, CheckpointedOffsets)> {
+    pub(super) fn of(snapshot: &DirSnapshot) -> Result<(Checkpoints, CheckpointedOffsets)> {
         let mut files = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS].map(|name| CheckpointFile {
             name,
-            file: OffsetCheckpoint::new(dir.join(name)),
+            file: OffsetCheckpoint::new(snapshot.root().join(name)),
             stored: Offsets::new(),
-            is_durable: was_clean,
+            is_durable: snapshot.is_closed(),
         });
         let offsets = CheckpointedOffsets {
-            recovery_points: files[0].file.read(names)?,
-            log_starts: files[1].file.read(names)?,
-            high_watermarks: files[2].file.read(names)?,
+            recovery_points: files[0].file.parse(snapshot.checkpoint_bytes(RECOVERY_POINTS)?)?,
+            log_starts: files[1].file.parse(snapshot.checkpoint_bytes(LOG_STARTS)?)?,
+            high_watermarks: files[2].file.parse(snapshot.checkpoint_bytes(HIGH_WATERMARKS)?)?,
         };
         for one in &mut files {
             one.stored = offsets.advanced(one.name);

@@ -143,21 +143,43 @@ impl LogDir {
     /// Works like [`prepare`](Self::prepare), and calls `lock` to lock the directory.
     pub(crate) fn prepare_with(
         path: &Path,
-        mut options: LogDirOptions,
+        options: LogDirOptions,
         opening: Opening,
         lock: Lock,
     ) -> Result<LockedDir> {
         options.config.validate()?;
         check_or_create(&*options.backend, path)?;
+        Seized::new(path, options, lock)?.prepare(opening)
+    }
+}
 
+/// A directory that is locked, with its shared files.
+pub(crate) struct Seized {
+    options: LogDirOptions,
+    anchor: DirAnchor,
+    removals: Arc<Removals>,
+    lock: Box<dyn Held>,
+    pub(crate) snapshot: DirSnapshot,
+}
+
+impl Seized {
+    /// Changes nothing, except that `lock` may create its file.
+    pub(crate) fn new(path: &Path, mut options: LogDirOptions, lock: Lock) -> Result<Seized> {
         let locked = DirAnchor::lock(&options.backend, path, |names| lock(names, path));
         let (anchor, lock) = locked.map_err(Error::of_lock)?;
         options.backend = anchor.wrap(options.backend);
         options.scheduler = DiskScheduler::wrap(options.scheduler, &anchor);
         let removals = Removals::new(&options.backend, &options.scheduler, path, &anchor);
         options.backend = removals.relieve(options.backend);
+        let snapshot = DirSnapshot::read(&*options.backend, path)?;
+        Ok(Seized { options, anchor, removals, lock, snapshot })
+    }
+
+    /// Sets aside what does not belong to the directory, and builds its state.
+    pub(crate) fn prepare(self, opening: Opening) -> Result<LockedDir> {
+        let Seized { options, anchor, removals, lock, mut snapshot } = self;
+        let path = &snapshot.root().to_owned();
         let names = options.backend.names();
-        let mut snapshot = DirSnapshot::read(&*options.backend, path)?;
         snapshot.check_not_journaled()?;
         let entries = snapshot.entries()?;
         let unfinished_removals = finish_removals(names, &snapshot)?;
@@ -176,22 +198,20 @@ impl LogDir {
             kseg_segment::internal::finish_evictions(&*options.backend, path)?;
         }
         let found_deletions = topic_deletion::markers(snapshot.entries()?);
-        let (checkpoints, mut marks) = Checkpoints::read(names, path, is_closed)?;
+        let (checkpoints, mut marks) = Checkpoints::of(&snapshot)?;
 
         let store = hooks::StoreFiles::read(&*options.backend, path, snapshot, opening)?;
         store.complete(&mut marks);
         let known_id = |partition: &TopicPartition| store.known_id(partition);
-        let mut config = ConfigResolver::with_known_ids(
-            &*options.backend,
-            path,
-            &options.sources,
-            &options.config,
-            known_id,
-        )?;
+        let files = store.snapshot().config_files()?;
+        let (sources, defaults) = (&options.sources, &options.config);
+        let mut config =
+            ConfigResolver::of_files(&*options.backend, path, &files, sources, defaults, known_id)?;
         for partition in standalone.hidden_partitions() {
             config.remove_folder(&partition);
         }
 
+        let entries = store.snapshot().entries()?.to_vec();
         let background_errors = BackgroundErrors::new(options.clock.clone());
         let inspector = Inspector::new(options.backend.clone(), path);
         let settings = DirSettings::new(opening.recovery);
@@ -228,7 +248,7 @@ impl LogDir {
             checkpoints: Mutex::new(checkpoints),
         };
         hooks::after_setting_aside(&dir, &left_over);
-        Ok(LockedDir(dir))
+        Ok(LockedDir(dir, entries))
     }
 }
 
@@ -281,8 +301,8 @@ fn check_or_create(backend: &dyn Backend, path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A directory that is locked and has been read; nothing in it has been changed.
-pub(crate) struct LockedDir(pub(crate) DirInner);
+/// A directory that is locked and has been read; nothing in it has been changed. The second field has its entries.
+pub(crate) struct LockedDir(pub(crate) DirInner, pub(crate) Vec<Entry>);
 
 impl LockedDir {
     pub(crate) fn config(&self) -> &Mutex<ConfigResolver> {
@@ -308,7 +328,7 @@ impl LockedDir {
     /// Works like [`begin`](Self::begin), but leaves the deletions of topics to the caller. With `repair`, the replay accepts
     /// losses instead of leaving them to a later repair.
     pub(crate) fn begin_with(self, repair: Option<hooks::ReplayRepair<'_>>) -> Result<LogDir> {
-        let LockedDir(mut dir) = self;
+        let LockedDir(mut dir, mut entries) = self;
         let (is_broker_dir, warnings) = {
             let config = dir.config.lock();
             (config.is_broker_dir(), config.warnings().to_vec())
@@ -318,7 +338,6 @@ impl LockedDir {
         dir.config.lock().check_unique_ids(&dir.path)?;
         warnings.into_iter().for_each(|warning| dir.warn(warning));
         hooks::before_changing_dir(&dir)?;
-        let mut entries = dir.options.backend.names().list_names(&dir.path)?;
         let had_marker = entries.iter().any(|entry| entry.name == CleanShutdown::FILE_NAME);
         if !is_broker_dir {
             dir.normalize_folder_names(&mut entries)?;

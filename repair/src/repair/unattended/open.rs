@@ -5,27 +5,19 @@ use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
+use kseg_log::Result;
 use kseg_log::internal::files::SegmentClaim;
 use kseg_log::internal::repair::{DamagedRange, RepairDir, Repairer, SegmentEnd};
-use kseg_log::internal::store::StoreDir;
-use kseg_log::{LogDirOptions, Result};
 
 use super::segment::SegmentPlan;
 use super::{apply, plan_damaged};
 use crate::repair::files::Files;
 use crate::repair::overlap;
 
-/// Works like [`StoreDir::open`], but recovery also sets aside the inputs of a
-/// merged segment, and passes damage whose repair does not fit. Call [`KnownDamage::load`](super::KnownDamage::load) for each log.
+/// Lets the recovery of a store set aside the inputs of a merged segment, and pass damage whose repair does not fit.
 ///
-/// A store that repairs itself passes a `repair_backend` with buffered I/O. A replay on a full disk then makes the repairs.
-pub fn open_store(
-    path: &Path,
-    options: LogDirOptions,
-    repair_backend: Option<Arc<dyn Backend>>,
-) -> Result<StoreDir> {
-    StoreDir::open_repairing(path, options, &Surveyor, repair_backend.as_ref())
-}
+/// Call [`KnownDamage::load`](super::KnownDamage::load) for each log.
+pub const SURVEYOR: &dyn Repairer = &Surveyor;
 
 #[derive(Debug)]
 struct Surveyor;

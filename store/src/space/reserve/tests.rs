@@ -17,7 +17,8 @@ fn calls_that_need_space_exclude_each_other_only_while_spares_are_missing() {
         }
     }));
     let dir = Path::new("/data");
-    let reserve = Reserve::find(disk.clone(), disk, dir);
+    let reserve = Reserve::new(disk.clone(), disk, dir);
+    reserve.find();
     observed.set(Arc::downgrade(&reserve)).unwrap();
     let backend = ReserveBackend::new(&reserve);
 
@@ -40,7 +41,8 @@ fn an_incomplete_reserve_refuses_new_records_but_not_queued_ones() {
     for (spec, is_queued) in [("std", false), ("uring+direct", true)] {
         let disk = Arc::new(PowerLoss::imitating(spec.parse().unwrap(), 0));
         let dir = Path::new("/data");
-        let reserve = Reserve::find(disk.clone(), disk.clone(), dir);
+        let reserve = Reserve::new(disk.clone(), disk.clone(), dir);
+        reserve.find();
         let backend = ReserveBackend::new(&reserve);
         backend.create_dir_all(dir).unwrap();
 
