@@ -515,7 +515,7 @@ fn a_slot_is_freed_only_by_its_own_completion() {
             drop(table.complete(second).unwrap());
             assert!(is(&second_freed));
         }
-        assert!(table.is_empty());
+        assert!(table.drain().is_empty());
         at_once
     });
 }

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use kseg_format::Timestamp;
 use kseg_log::{Isolation, Log, NewRecord};
@@ -142,15 +143,20 @@ fn a_log_that_is_only_read_takes_no_sync() {
 /// The numbers of topics and of the partitions of each, in stores whose short runs must have the same limits.
 const SHAPES: [(usize, u32); 4] = [(1, 1), (9, 1), (100, 1), (1, 100)];
 
+/// Opens a store whose first maintenance check does not fall into a run on a busy machine.
+fn open_store(path: &Path) -> Store {
+    Store::builder().maintenance_interval(Duration::from_secs(60)).open(path).unwrap()
+}
+
 fn append_to_store(path: &Path) {
-    let store = Store::open(path).unwrap();
+    let store = open_store(path);
     let partition = store.topic("t0").unwrap().partition(0).unwrap();
     partition.append(Record::new(VALUE)).unwrap().wait().unwrap();
     store.close().unwrap();
 }
 
 fn read_from_store(path: &Path) {
-    let store = Store::open(path).unwrap();
+    let store = open_store(path);
     let partition = store.topic("t0").unwrap().partition(0).unwrap();
     assert!(partition.get(0).unwrap().is_some());
     store.close().unwrap();
@@ -176,7 +182,16 @@ fn a_short_run_of_any_store_stays_within_its_budget() {
         }
     });
 
-    let Some(mut runs) = runs.map(Vec::into_iter) else { return };
+    let Some(mut runs) = runs else { return };
+    // A run that takes a second starts its threads.
+    let is_thread_call = |call: &String| {
+        THREAD_CALLS.iter().chain(&["getpid"]).any(|name| call.contains(&format!(" {name}(")))
+    };
+    for run in &mut runs {
+        run.0.retain(|call| !is_thread_call(call));
+    }
+
+    let mut runs = runs.into_iter();
     for _ in SHAPES {
         shortest(runs.by_ref().take(RUNS).collect()).assert_within(1, 2, 270);
         shortest(runs.by_ref().take(RUNS).collect()).assert_within(1, 0, 230);
