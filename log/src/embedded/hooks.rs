@@ -20,6 +20,7 @@ use kseg_io_backends::Backend;
 use kseg_journal::internal::{Ending, ending};
 use kseg_segment::Segment;
 
+use super::dir::close::has_end_in_frames;
 pub(crate) use super::dir::takeover::Takeover;
 use super::dir_shared::resume::Key;
 use super::partition::membership::Gate;
@@ -355,7 +356,12 @@ pub(crate) fn after_closing_logs(
     if dir.record_closed(points, logs) && !is_store(dir) {
         dir.track_health(dir.shared.store.manifest.compact())?;
     }
-    Ok(dir.has_only_appended())
+
+    let is_short = dir.has_only_appended();
+    if !logs.iter().all(|(_, log)| has_end_in_frames(log)) {
+        dir.shared.store.manifest.require_sync_at_close();
+    }
+    Ok(is_short)
 }
 
 /// Removes the entries of the journal, whose records are all durable in their segments.

@@ -445,6 +445,7 @@ impl<'a> Partition<'a> {
             log_start: self.log_start,
             epochs: self.epochs.as_deref(),
             flushed,
+            may_have_lagging_indexes: next_base.is_none() && self.directory.snapshot.stored.manifest.is_store,
             expects_writer: true,
             needs_indexes: !self.renamed.contains(&base),
             may_be_half_deleted: self.is_rolling && (index == 0 || next_base.is_none()),

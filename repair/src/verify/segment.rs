@@ -32,6 +32,8 @@ pub(super) struct Segment<'a> {
     pub(super) epochs: Option<&'a [EpochEntry]>,
     /// Whether the segment was closed and flushed, so that a broker trusts it without recovery.
     pub(super) flushed: bool,
+    /// Whether it is the last segment of a store, whose close does not always sync the indexes.
+    pub(super) may_have_lagging_indexes: bool,
     /// Whether a lock can belong to a running writer.
     pub(super) expects_writer: bool,
     /// Whether missing indexes are an error. They are not while a writer renames the files.
@@ -307,9 +309,10 @@ impl Segment<'_> {
             summary.overrun_indexes = overruns.into_iter().map(usize::from).sum();
         }
         let sealed = self.next_base.is_some();
+        let is_complete = sealed || (self.flushed && !self.may_have_lagging_indexes);
         // An entry with timestamp 0 for the base offset looks like padding.
         let indexed = times.confirmed.map_or(0, |entry| entry.timestamp);
-        if (sealed || self.flushed)
+        if is_complete
             && indexed < largest
             && !times.absent
             && report.is_healthy()
@@ -333,7 +336,6 @@ impl Segment<'_> {
                 report.add(finding.error_if(!self.may_be_half_deleted));
             }
         }
-        let is_complete = sealed || self.flushed;
         let padding = sealed.then_some(self.flushed);
         report.merge(offsets.entries.finish(padding, is_complete));
         report.merge(times.finish(padding.filter(|_| largest > 0), is_complete));

@@ -187,6 +187,7 @@ fn segment(backend: &dyn Backend, path: &Path, base: i64) -> Result<Report, IoEr
         log_start: 0,
         epochs: None,
         flushed: false,
+        may_have_lagging_indexes: false,
         expects_writer: true,
         needs_indexes: false,
         deep: false,

@@ -2,7 +2,7 @@
 //!
 //! | Run | Close | Syncs besides those of the logs |
 //! |---|---|---|
-//! | A *short* one has only appended, and left at most 256 KiB of frames | Appends to the manifest. The frames stay. | None |
+//! | A *short* one has only appended, and left at most 256 KiB of frames | Appends to the manifest. The frames stay. | None, or one if a log ends with records that skipped the journal |
 //! | Any other | Empties the journal, replaces the manifest and writes the checkpoints | About eight |
 //!
 //! A power loss can undo a short close. The replay then finds all records in their segments, and changes nothing. Until the manifest is
@@ -11,7 +11,15 @@
 use crate::error::Result;
 use crate::files::manifest::{Change, Close, modified_ns};
 use crate::kafka::dir::DirInner;
+use crate::kafka::partition::Log;
 use crate::own_files::TOPICS;
+use crate::sync::Ordering;
+
+/// Returns whether the end of `log` is known without this run's changes to the manifest. Damage could otherwise pass for a torn write.
+pub(crate) fn has_end_in_frames(log: &Log) -> bool {
+    let store = &log.inner.store;
+    log.log_end_offset().get() <= store.journal.end().get().max(store.opened_end.load(Ordering::Relaxed))
+}
 
 impl DirInner {
     /// Returns whether the run was short, as far as the manifest and the journal show. All logs are closed.

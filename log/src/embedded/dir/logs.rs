@@ -15,6 +15,7 @@ use crate::kafka::dir::DirInner;
 use crate::kafka::dir_shared::policy::{RecoveryMode, space_for_repair};
 use crate::kafka::partition::Log;
 use crate::kafka::partition::open::OpenOptions;
+use crate::sync::Ordering;
 
 impl DirInner {
     /// Opens a log, and checks it against its `claim`. The claim corrects the checkpointed offsets in `options`.
@@ -58,6 +59,7 @@ impl DirInner {
         let log = Arc::new(log);
         self.adopt_log(&log, claim, mode.on_gap)?;
         self.store.journal.admit_kept(&log.inner);
+        log.inner.store.opened_end.store(log.log_end_offset().get(), Ordering::Relaxed);
         if !log.load_report().has_no_changes() {
             self.shared.begin_changes().inspect_err(|_| log.abandon())?;
         }

@@ -164,6 +164,11 @@ impl ManifestWriter {
         Ok(())
     }
 
+    /// Makes [`record_close`](Self::record_close) sync, because nothing else shows the latest claims.
+    pub(crate) fn require_sync_at_close(&self) {
+        self.state.lock().has_only_grown = false;
+    }
+
     /// Returns whether a power loss cannot bring back the record of a close.
     pub(crate) fn is_durably_open(&self) -> bool {
         self.state.lock().is_durably_open

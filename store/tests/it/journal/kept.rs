@@ -63,7 +63,8 @@ fn cut_append(config: TopicConfig, configure: fn(StoreBuilder) -> StoreBuilder, 
             let after = Arc::new(disk.after(loss));
             if is_closed(&*after, ROOT) {
                 assert!(is_flushed || read(&*after, SEGMENT) == before, "{case}");
-                assert!(Verifier::new(&*after).directory(ROOT.as_ref()).unwrap().is_healthy(), "{case}");
+                let report = Verifier::new(&*after).directory(ROOT.as_ref()).unwrap();
+                assert!(report.is_healthy(), "{case}: {:?}", report.findings);
             }
 
             let found = offsets(&partition(&open(after)).unwrap());
@@ -95,6 +96,31 @@ fn the_frames_restore_a_segment_until_the_close_is_durable() {
 
         assert!(!store.recovery().clean_shutdown);
         assert_eq!(offsets(&partition(&store).unwrap()), [0, 1, 2]);
+    });
+}
+
+#[test]
+fn the_close_is_durable_if_the_last_records_have_skipped_the_journal() {
+    with_fixed_schedule(|| {
+        let buffered = TopicConfig::new().durability(Durability::Buffered);
+        for (config, journal_size, len) in
+            [(TopicConfig::new(), 0, 10), (TopicConfig::new(), 1 << 20, 500_000), (buffered, 1 << 20, 10)]
+        {
+            let disk = closed(config);
+            let store = builder(disk.clone()).journal_size(journal_size).open(ROOT).unwrap();
+            partition(&store).unwrap().append(Record::new(vec![7; len])).unwrap().wait().unwrap();
+            store.close().unwrap();
+
+            let disk = Arc::new(disk.after(Loss::Everything));
+            let bytes = read(&*disk, SEGMENT);
+            disk.names().write(SEGMENT.as_ref(), &bytes[..bytes.len() - 1], true).unwrap();
+
+            // The record is restored, or its loss is reported.
+            match builder(disk).open(ROOT).and_then(|store| partition(&store)) {
+                Ok(partition) => assert_eq!(offsets(&partition), [0, 1, 2, 3], "{len} bytes"),
+                Err(error) => assert_eq!(error.kind(), ErrorKind::Corrupt),
+            }
+        }
     });
 }
 
