@@ -694,15 +694,14 @@ impl Resuming {
         Resuming { backend, scheduler, dir: Arc::new(dir), log }
     }
 
-    /// Returns the offset of the point in the manifest's latest table.
+    /// Returns the offset of the only point in the manifest.
     fn stored_point(&self) -> Option<i64> {
-        const MAGIC: &[u8] = b"ksegrsme\0\0\0\x01";
-        // The topic id, the partition and the flags.
-        const KEY_LEN: usize = 21;
+        let bytes = self.backend.names().read(Path::new("/d/kseg-manifest"), 1 << 20).expect("a read");
+        let stored =
+            kseg_log::internal::files::Stored::decode(Path::new("/d"), bytes.as_deref()).expect("a manifest");
 
-        let bytes = self.backend.names().read(Path::new("/d/kseg-manifest"), 1 << 20).expect("a read")?;
-        let table = bytes.windows(MAGIC.len()).rposition(|window| window == MAGIC)?;
-        let point = bytes.get(table + MAGIC.len() + KEY_LEN..)?.first_chunk()?;
+        // The point follows the flags.
+        let point = stored.manifest.resume_points.values().next()?[1..].first_chunk()?;
         Some(ResumePoint::from_bytes(point).next_offset().get())
     }
 }

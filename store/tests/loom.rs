@@ -159,7 +159,8 @@ fn close_commits_or_rejects_a_concurrent_group() {
         for outcome in other.join().unwrap().into_iter().zip(stored) {
             assert!(matches!(outcome, (Ok(0), 1) | (Err(Error::Closed { .. }), 0)), "{outcome:?}");
         }
-        assert!(backend.names().stat("/d/kseg-journal.0".as_ref()).unwrap().is_none());
+        let journal = backend.names().stat("/d/kseg-journal.0".as_ref()).unwrap().unwrap();
+        assert_eq!(journal.len, 4096, "the journal has only its header");
     });
 }
 

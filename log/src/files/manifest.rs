@@ -139,7 +139,7 @@ pub struct Manifest {
     pub deleted: VecDeque<Uuid>,
     /// A counter of deleted topics.
     pub(crate) deletions: u64,
-    pub(crate) resume_points: ResumeRows,
+    pub resume_points: ResumeRows,
     /// The identity of the directory, which a copy does not have.
     pub(crate) identity: Option<u64>,
     pub(crate) visitor: Option<Visitor>,

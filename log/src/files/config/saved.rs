@@ -43,7 +43,7 @@ pub struct SavedConfig {
     /// Whether a partition's folder had [settings of its own](super::folder_settings) at the last open.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_folder_settings: bool,
-    /// The directory defaults that [`update_defaults`](Self::update_defaults) has kept.
+    /// The directory defaults that earlier opens have saved.
     pub defaults: Settings,
     /// Topics created in a broker's directory, with their ids. The cluster has no configuration for them.
     pub(crate) local_topics: BTreeMap<String, String>,
