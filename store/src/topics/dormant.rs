@@ -1,9 +1,9 @@
 //! Topics that have not changed since a clean shutdown. The catalog opens them when they are first used.
 //!
-//! A large store that was closed cleanly trusts its manifest, and checks a topic's files on first use. A visit to each
+//! A store with more than 8 partitions that was closed cleanly trusts its manifest, and checks a topic's files on first use. A visit to each
 //! folder would make every open pay for all topics. Only the first partition is opened with its topic; see [`slot`](super::slot).
 //!
-//! Up to 64 partitions, the store's open compares the names and sizes of the files, and opens the topics with retention or compaction.
+//! Up to 64 partitions, the store's open also opens the topics with retention or compaction.
 //! `Topic::partitions`, `topic_async`, a change of settings, a backup, retention and compaction open all partitions of a topic.
 //!
 //! The call that opens a partition returns any error in its files. If that is the first partition, or one that the store's open has
@@ -35,6 +35,11 @@ pub(crate) struct Dormant {
     pub(crate) is_compacted: bool,
     /// Whether recovery has reported a lost or unwritable file or a full disk, so that only the caller tries to open the topic again.
     pub(crate) failed_in_recovery: bool,
+}
+
+/// Returns whether a failed open makes its partition unavailable. A lack of descriptors says nothing about the files.
+pub(super) fn is_lasting(error: &Error) -> bool {
+    error.kind() != ErrorKind::ProcessLimit
 }
 
 /// Returns the warnings of `report` that concern no record, or only a write that `may_be_torn`. Opening the log has logged them.
@@ -128,7 +133,9 @@ impl Catalog {
     /// Opens a log of a dormant topic. The store's recovery report is complete, so damage is a background error.
     pub(super) fn get_dormant(&self, partition: &TopicPartition) -> Result<StoreLog> {
         self.open_dormant(partition).inspect_err(|error| {
-            self.topics.lock().failed.insert(partition.topic.clone(), error.to_string());
+            if is_lasting(error) {
+                self.topics.lock().failed.insert(partition.topic.clone(), error.to_string());
+            }
         })
     }
 

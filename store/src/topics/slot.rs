@@ -165,7 +165,9 @@ impl Catalog {
             Ok(queue)
         });
 
-        *slot.failure.lock() = opened.as_ref().err().cloned();
+        if opened.as_ref().err().is_none_or(super::dormant::is_lasting) {
+            *slot.failure.lock() = opened.as_ref().err().cloned();
+        }
         opened.map(|queue| slot.queue.get_or_init(|| queue))
     }
 }

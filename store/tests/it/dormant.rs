@@ -175,6 +175,21 @@ fn an_unused_topic_costs_no_call_in_its_folder() {
 }
 
 #[test]
+fn a_lack_of_descriptors_leaves_no_partition_unavailable() {
+    for (topic, index) in [("t0", 0), ("wide", 1)] {
+        let disk = if topic == "wide" { closed_wide(9, TopicConfig::new(), 0) } else { closed() };
+        let faulty = Arc::new(Faulty::new(disk));
+        let store = open(faulty.clone());
+        faulty.inject(Fault::on(Call::Open).under(format!("/data/{topic}-{index}")).error(Fault::EMFILE));
+
+        let read = store.topic(topic).and_then(|topic| topic.partition(index)?.get(0));
+
+        assert_eq!(read.unwrap_err().kind(), ErrorKind::ProcessLimit);
+        assert_eq!(store.stats().state, Health::Healthy);
+    }
+}
+
+#[test]
 fn a_folder_that_disappears_before_its_first_use_is_an_error() {
     let disk = closed();
     let store = open(disk.clone());
