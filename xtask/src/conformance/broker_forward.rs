@@ -334,7 +334,8 @@ impl Check {
     fn archive_and_damage(&mut self) -> Outcome {
         let (path, url) = (self.folder.join("archived"), format!("file://{}/archive", self.folder.display()));
         for records in [0..100, 100..101, 101..200] {
-            let store = Store::open(&path).map_err(text)?;
+            // The journal of a short run would keep an intact copy of the damaged batch.
+            let store = Store::builder().journal_size(0).open(&path).map_err(text)?;
             append(&store, "archived", records.clone())?;
             store.close().map_err(text)?;
             if records.start == 0 {
