@@ -210,6 +210,9 @@ fn the_kept_frames_do_not_undo_the_truncation_of_a_standalone_log() {
         log.truncate_to(kseg_format::Offset::new(1)).unwrap();
         log.close().unwrap();
 
+        let read_only = builder(disk.clone()).open_read_only(ROOT).unwrap();
+        assert_eq!(read_only.topic("t").unwrap().partition(0).unwrap().read_all().unwrap().count(), 1);
+
         let store = open(Arc::new(disk.after(Loss::Everything)));
 
         assert_eq!(offsets(&partition(&store).unwrap()), [0]);

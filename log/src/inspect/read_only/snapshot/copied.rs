@@ -77,12 +77,14 @@ fn is_deletion_in(manifest: &Manifest, name: &str) -> bool {
     deletion_marker::is_marker(name) && topics.any(|topic| deletion_marker::marks(name, topic))
 }
 
-/// Returns whether the journal in `root` belongs to another moment than the clean shutdown marker there.
+/// Returns whether the journal in `root` belongs to another moment than the clean shutdown marker there, or precedes a visit.
 ///
 /// The copy of a closed store has no marker, but it replaces the journal.
 pub(crate) fn has_left_over_journal(backend: &dyn Backend, root: &Path) -> Result<bool, IoError> {
     let is_closed = backend.names().stat(&root.join(CleanShutdown::FILE_NAME))?.is_some();
-    if !is_closed || !kseg_journal::exists(backend, root)? {
+    let is_visited = DirSnapshot::latest(root)
+        .is_some_and(|latest| latest.has_spent_journal && latest.stored.condition == Condition::Visited);
+    if !(is_closed || is_visited) || !kseg_journal::exists(backend, root)? {
         return Ok(false);
     }
 
