@@ -83,8 +83,8 @@ impl Checkpoints {
         self.anchored.get(dir).unwrap_or(&self.backend).clone()
     }
 
-    /// Registers a directory. Creates its file if it is missing, and checks it otherwise.
-    pub(crate) fn add(&mut self, dir: &Path) -> Result<()> {
+    /// Registers a directory. Creates its file if it is missing, and otherwise reads it if it `checks`.
+    pub(crate) fn add(&mut self, dir: &Path, checks: bool) -> Result<()> {
         if self.dirs.contains_key(dir) {
             return Ok(());
         }
@@ -93,7 +93,8 @@ impl Checkpoints {
         let names = backend.names();
         with_cleaner_checkpoint(dir, || match names.stat(file.path())? {
             None => file.write(names, []).map_err(from_log_error),
-            Some(_) => file.read(names).map(drop).map_err(from_log_error),
+            Some(_) if checks => file.read(names).map(drop).map_err(from_log_error),
+            Some(_) => Ok(()),
         })?;
         let cached = CachedFile { file, offsets: Offsets::new(), stat: None, unwritten: Offsets::new() };
         self.dirs.insert(dir.to_path_buf(), cached);

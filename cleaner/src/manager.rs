@@ -410,7 +410,7 @@ impl Manager {
 impl Shared {
     fn add(&mut self, dir: &Path, log: Arc<Log>) -> Result<()> {
         self.checkpoints.anchor(dir, log.dir_anchor());
-        self.checkpoints.add(dir)?;
+        self.checkpoints.add(dir, log.config().cleanup_policy.compact)?;
         self.absent.remove(&(dir.to_path_buf(), log.partition().clone()));
         self.logs.insert(log.partition().clone(), ManagedLog { log, dir: dir.to_path_buf() });
         Ok(())

@@ -40,6 +40,7 @@ use crate::append::queued::QueuedAppender;
 use crate::append::retire::Retire;
 use crate::append::state::FileState;
 use crate::append_plan::AppendPlan;
+use crate::at_open::len_at_open;
 use crate::backend::relief::Relief;
 use crate::backend::{Backend, OpenHow, RawFile};
 use crate::error::IoError;
@@ -224,6 +225,15 @@ pub fn appender(file: Arc<dyn RawFile>, len: u64) -> Result<Arc<dyn Appender>, I
     Ok(build(file, len, plan)?.appender)
 }
 
+/// Works like [`appender`] for a file that has just been opened.
+///
+/// # Errors
+/// Those of `appender`.
+pub fn appender_at_open(file: Arc<dyn RawFile>, len: u64) -> Result<Arc<dyn Appender>, IoError> {
+    let (plan, physical) = (file.caps().plan, len_at_open(&*file)?);
+    Ok(build_with(file, len, physical, plan)?.appender)
+}
+
 /// Two views of one appender.
 #[derive(Debug)]
 struct Built {
@@ -232,8 +242,12 @@ struct Built {
 }
 
 fn build(file: Arc<dyn RawFile>, len: u64, plan: AppendPlan) -> Result<Built, IoError> {
-    let (file, relief) = file.without_relief().unwrap_or((file, Relief::NONE));
     let physical = file.len()?;
+    build_with(file, len, physical, plan)
+}
+
+fn build_with(file: Arc<dyn RawFile>, len: u64, physical: u64, plan: AppendPlan) -> Result<Built, IoError> {
+    let (file, relief) = file.without_relief().unwrap_or((file, Relief::NONE));
     if physical < len || len > LEN_MAX {
         let why = format!("the file has {physical} bytes, expected {len}");
         return Err(IoError::because("append", file.path(), io::ErrorKind::UnexpectedEof, why));

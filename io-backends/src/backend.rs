@@ -582,22 +582,33 @@ pub struct FileCaps {
     pub(crate) backend: Option<BackendId>,
     /// The disk whose threads do the file's background work.
     pub(crate) disk: DiskId,
-    pub(crate) address: Address,
+    /// The identity of an open file of the memory engine.
+    pub(crate) address: Incidental<usize>,
     /// The device and inode number of the descriptor, if they are known without a system call.
     pub(crate) inode: Option<(u64, u64)>,
+    /// The length and the modification time that the descriptor had at its open.
+    pub(crate) opened: Incidental<(u64, SystemTime)>,
 }
 
-/// The identity of an open file of the memory engine. It is no capability, so comparisons ignore it.
-#[derive(Debug, Clone, Copy, Default, Eq)]
-pub(crate) struct Address(pub(crate) Option<usize>);
+/// A fact about one open file. It is no capability, so comparisons ignore it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Incidental<T>(pub(crate) Option<T>);
 
-impl PartialEq for Address {
-    fn eq(&self, _: &Address) -> bool {
+impl<T> Default for Incidental<T> {
+    fn default() -> Self {
+        Incidental(None)
+    }
+}
+
+impl<T> PartialEq for Incidental<T> {
+    fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl std::hash::Hash for Address {
+impl<T> Eq for Incidental<T> {}
+
+impl<T> std::hash::Hash for Incidental<T> {
     fn hash<H: std::hash::Hasher>(&self, _: &mut H) {}
 }
 
@@ -631,7 +642,8 @@ impl FileCaps {
         mapped_indexes: false,
         backend: None,
         disk: DiskId::UNKNOWN,
-        address: Address(None),
+        address: Incidental(None),
+        opened: Incidental(None),
     };
 }
 

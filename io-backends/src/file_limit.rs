@@ -4,7 +4,9 @@ use std::hint::black_box;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use crate::at_open::len_at_open;
 use crate::backend::Namespace;
+use crate::backend::RawFile;
 use crate::error::IoError;
 
 /// The size up to which a file is parsed without a check of the available memory.
@@ -36,14 +38,37 @@ impl FileLimit {
     /// parser would abort the process instead.
     pub fn read(self, names: &dyn Namespace, path: &Path) -> Result<Option<Vec<u8>>, IoError> {
         let contents = names.read(path, self.size_max)?;
-        let len = contents.as_ref().map_or(0, Vec::len);
+        self.check_memory(path, contents.as_ref().map_or(0, Vec::len))?;
+        Ok(contents)
+    }
 
+    /// Works like [`read`](Self::read) for a file that has just been opened.
+    ///
+    /// # Errors
+    /// Those of `read`.
+    pub fn read_opened(self, file: &dyn RawFile) -> Result<Vec<u8>, IoError> {
+        let (path, len) = (file.path(), len_at_open(file)?);
+        self.check(&path, len)?;
+        self.check_memory(&path, len as usize)?;
+
+        let mut contents = vec![0; len as usize];
+        let mut count = 0;
+        while count < contents.len()
+            && let read @ 1.. = file.read_at(&mut contents[count..], count as u64)?
+        {
+            count += read;
+        }
+        contents.truncate(count);
+        Ok(contents)
+    }
+
+    fn check_memory(self, path: &Path, len: usize) -> Result<(), IoError> {
         let needed = len.saturating_mul(self.expansion);
         if len > UNCHECKED_MAX && !can_allocate(needed) {
             let why = format!("out of memory: the file has {len} bytes, and parsing it can take {needed}");
             return Err(IoError::because("read", path, ErrorKind::OutOfMemory, why));
         }
-        Ok(contents)
+        Ok(())
     }
 
     /// Checks the size that the file at `path` is about to get.

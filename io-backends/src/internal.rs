@@ -1,8 +1,10 @@
 //! The items that only other kseg crates use. They can change in any release.
 
 pub use crate::access::Readers;
+pub use crate::append::appender_at_open;
 pub use crate::append::flush_mark::unflushed_from;
 pub use crate::append::stream::Stream;
+pub use crate::at_open::{len_at_open, stat_at_open};
 pub use crate::backend::relief::{FreeSpace, Relief};
 pub use crate::engine::anchored::DirAnchor;
 #[cfg(all(loom, uring))]
@@ -16,6 +18,7 @@ pub use crate::os::mmap::page_size;
 #[cfg(loom)]
 pub use crate::os::writeback::model::CountedFile;
 pub use crate::slot_file::{SlotFile, Slots};
+pub use crate::sync::fork::fork_depth;
 pub use crate::sync::{
     DiskId, JobClass, SerialTimers, Timers, as_background, as_deferred, as_foreground, env, gives_way,
     set_urgency, urgency,

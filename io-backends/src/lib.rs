@@ -147,6 +147,7 @@ mod access;
 mod align;
 mod append;
 mod append_plan;
+mod at_open;
 mod backend;
 pub mod custom;
 mod engine;

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 
+use crate::file_limit::FileLimit;
 use crate::file_name::check_name;
 use crate::{Backend, IoError, Namespace, Op, OpenHow, RawFile, Verdict, write_all};
 
@@ -38,6 +39,16 @@ pub enum Slots {
     Other(Vec<u8>),
 }
 
+impl Slots {
+    fn of(bytes: Vec<u8>) -> Slots {
+        match newest_slot(&bytes) {
+            Some((_, record)) => Slots::Record(record.to_vec()),
+            None if bytes.is_empty() => Slots::Missing,
+            None => Slots::Other(bytes),
+        }
+    }
+}
+
 /// A file with one checksummed record, which is overwritten in place.
 #[derive(Debug)]
 pub struct SlotFile {
@@ -58,12 +69,29 @@ impl SlotFile {
     /// # Errors
     /// Fails if the file cannot be read, or is larger than 4 KiB.
     pub fn read(names: &dyn Namespace, path: &Path) -> Result<Slots, IoError> {
-        let bytes = names.read(path, READ_LEN_MAX)?.unwrap_or_default();
-        Ok(match newest_slot(&bytes) {
-            Some((_, record)) => Slots::Record(record.to_vec()),
-            None if bytes.is_empty() => Slots::Missing,
-            None => Slots::Other(bytes),
-        })
+        Ok(Slots::of(names.read(path, READ_LEN_MAX)?.unwrap_or_default()))
+    }
+
+    /// Works like [`read`](Self::read) for the writer, and keeps the file open for its next write.
+    ///
+    /// # Errors
+    /// Those of `read`.
+    pub fn load(&mut self) -> Result<Slots, IoError> {
+        let Some(file) = self.open_existing()? else { return Ok(Slots::Missing) };
+        let bytes = FileLimit::new(READ_LEN_MAX, 1).read_opened(&*file)?;
+
+        if bytes.len() >= FILE_LEN
+            && let Some((sequence, _)) = newest_slot(&bytes)
+        {
+            self.sequence = sequence;
+            self.file = Some(file);
+        }
+        Ok(Slots::of(bytes))
+    }
+
+    /// Returns this writer with another `backend` for its later opens.
+    pub fn with_backend(self, backend: Arc<dyn Backend>) -> SlotFile {
+        SlotFile { backend, ..self }
     }
 
     /// Returns the bytes of a new file with `record`.

@@ -65,7 +65,6 @@ pub struct Journal {
     backend: Arc<dyn Backend>,
     /// The path of each file, and the file that it must lead to.
     names: [(PathBuf, FileIdentity); 2],
-    file_size_max: u64,
     /// Whether a frame is written with one write-through call where that is enough.
     writes_through: bool,
     has_zeros_for_syncs: bool,
@@ -82,6 +81,7 @@ struct State {
     /// The sealed file if it has frames, or else the next active one.
     other: Slot,
     previous_end: u64,
+    file_size_max: u64,
     /// The size at which the active file is sealed if the other one is free.
     file_size_target: u64,
     /// Space for a frame header, followed by the waiting entries. Empty if there are none.
@@ -265,7 +265,7 @@ impl Journal {
             });
         })?;
 
-        Ok(Journal::of_files(backend, dir, [active, other], lock, size_max))
+        Ok(Journal::of_files(backend, dir, [active, other], Some(lock), size_max))
     }
 
     /// Creates the state for the files in `dir`, of which the first is active.
@@ -273,7 +273,7 @@ impl Journal {
         backend: Arc<dyn Backend>,
         dir: &Path,
         [active, other]: [Slot; 2],
-        lock: Box<dyn Held>,
+        lock: Option<Box<dyn Held>>,
         size_max: u64,
     ) -> Journal {
         let [first, second] = FILE_NAMES.map(|name| dir.join(name));
@@ -284,6 +284,7 @@ impl Journal {
             active,
             other,
             previous_end: 0,
+            file_size_max: size_max / 2 / START * START,
             file_size_target: u64::MAX,
             open: BytesMut::new(),
             outcome: Outcome::default(),
@@ -299,12 +300,11 @@ impl Journal {
         Journal {
             backend,
             names,
-            file_size_max: size_max / 2 / START * START,
             writes_through,
             has_zeros_for_syncs,
             state: Mutex::new(state),
             changed: Condvar::new(),
-            checkpointing: Mutex::new(Some(lock)),
+            checkpointing: Mutex::new(lock),
         }
     }
 
@@ -377,6 +377,7 @@ impl Journal {
         let slot = state.active.clone();
         let mark = Mark { header: slot.header, frame: slot.end, other: state.other.header };
         let previous_end = state.previous_end;
+        let size_max = state.file_size_max;
         drop(state);
 
         leader.result = placed.and_then(|()| {
@@ -384,7 +385,7 @@ impl Journal {
             let header = FrameHeader { salt, position, previous_end, payload_len, crc: 0 };
             header.seal(&mut frame);
             let frame = frame.freeze();
-            let written = self.write_and_sync(&slot, frame.clone(), FrameHeader::LEN + payload_len);
+            let written = self.write_and_sync(&slot, frame.clone(), FrameHeader::LEN + payload_len, size_max);
             if written.is_ok() {
                 self.check_names()?;
             }
@@ -410,9 +411,15 @@ impl Journal {
     }
 
     /// Writes `frame`, which has `len` bytes before its padding, after the frames of `slot`.
-    fn write_and_sync(&self, slot: &Slot, frame: Bytes, len: usize) -> Result<Written, IoError> {
+    fn write_and_sync(
+        &self,
+        slot: &Slot,
+        frame: Bytes,
+        len: usize,
+        size_max: u64,
+    ) -> Result<Written, IoError> {
         let end = slot.end + frame.len() as u64;
-        let zeros = self.zeros_after_frame(slot, end);
+        let zeros = Self::zeros_after_frame(slot, end, size_max);
         let extent = slot.due_extent();
 
         // Zeros and the extent rely on the sync of a frame, which a write-through call does not replace.
@@ -437,7 +444,7 @@ impl Journal {
 
     /// Returns the size at which the active file is full.
     fn size_limit(&self, state: &State) -> u64 {
-        if state.other.used { self.file_size_max } else { self.file_size_max.min(state.file_size_target) }
+        if state.other.used { state.file_size_max } else { state.file_size_max.min(state.file_size_target) }
     }
 
     /// Selects the file for a frame of `len` bytes.
@@ -484,7 +491,7 @@ impl Journal {
     #[doc(hidden)]
     pub fn room(&self) -> u64 {
         let state = self.state.lock();
-        self.file_size_max.saturating_sub(state.active.end - state.active.retained)
+        state.file_size_max.saturating_sub(state.active.end - state.active.retained)
     }
 
     /// Returns the number and total duration of the syncs that committed entries. Never waits for I/O.

@@ -6,6 +6,7 @@ use kseg_index::TimestampOffset;
 
 use crate::error::{Error, Result};
 use crate::indexes::blocks::BLOCK_LEN;
+use crate::indexes::last_entry;
 use crate::indexes::{Full, Indexes};
 use crate::recovery::out_of_order_offset;
 use crate::segment::{AppendState, Segment};
@@ -286,7 +287,7 @@ impl Segment {
     /// [`Error::Io`] if an index cannot be opened.
     #[doc(hidden)]
     pub fn count_from_last_entry(&self) -> Result<()> {
-        let entry = self.with_indexes(Indexes::last_offset_entry)?.position;
+        let entry = self.with_offset_index(last_entry)?.position;
         self.tail.lock().bytes_since_index_entry = self.size().saturating_sub(u64::from(entry));
         Ok(())
     }

@@ -147,8 +147,17 @@ impl Segment {
     pub fn activate(&self) -> Result<()> {
         let _pin = self.indexes.pin();
         self.log.activate();
-        self.open_indexes()?;
+
+        // A lean segment that is only read needs no time index.
+        if self.config.is_lean && self.size() > 0 {
+            self.with_offset_index(|_| Ok(()))?;
+        } else {
+            self.open_indexes()?;
+            self.log.forget_end();
+        }
         let mut indexes = self.indexes_mut();
+        let is_deferred = !indexes.time.is_open() && (!indexes.active || indexes.time.is_deferred());
+        indexes.time.set_deferred(is_deferred);
         indexes.active = true;
         indexes.unsynced.store(false, Ordering::Relaxed);
         self.change_indexes(&mut indexes, |indexes| indexes.set_capacity(self.config.index_size_max))

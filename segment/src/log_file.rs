@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_io_backends::custom::Space;
+use kseg_io_backends::internal::appender_at_open;
 use kseg_io_backends::internal::{DiskId, FileIdentity, JobClass};
 use kseg_io_backends::{
     Appender, Backend, IoError, Op, OpenHow, RawFile, Reserve, Verdict, appender, spawn_blocking,
@@ -15,6 +16,7 @@ use kseg_io_backends::{
 use crate::config::MAX_SEGMENT_SIZE;
 use crate::error::{Error, Result};
 use crate::eviction::{ACTIVE_DIRECT_FILES, ACTIVE_FILES, Evict, FILES, Usage, is_limited, relieve};
+use crate::scan::ReadAt;
 use crate::sync::{AtomicBool, AtomicU64, Ordering, RwLock};
 
 #[derive(Debug)]
@@ -52,6 +54,8 @@ struct State {
     unlinked: bool,
     /// Whether a background job is about to evict the file.
     has_eviction_job: bool,
+    /// The last bytes of the file, from the check of a closed log until the file is changed or closed.
+    end: Option<Bytes>,
 }
 
 impl State {
@@ -69,6 +73,7 @@ impl State {
             durable: false,
             unlinked: false,
             has_eviction_job: false,
+            end: None,
         })
     }
 
@@ -77,6 +82,7 @@ impl State {
     /// A [`FileRegion`] can delay that drop until the file has another writer, whose batches it would truncate. The work is
     /// therefore done now.
     fn drop_appender(&mut self) {
+        self.end = None;
         let Some(open) = self.open.take() else { return };
         if self.role == Role::Active
             && Arc::strong_count(&open) > 1
@@ -119,7 +125,7 @@ impl Evict for LogFile {
         }
         state.synced_early |= role == Role::Active;
         state.durable = role == Role::Active || (lean && role == Role::Written);
-        (state.open, state.role) = (None, Role::Unchanged);
+        (state.open, state.role, state.end) = (None, Role::Unchanged, None);
         true
     }
 
@@ -157,8 +163,9 @@ impl LogFile {
         let file = open_file(&*backend, &path, how)?;
         let sized = preallocate.map_or(Ok(0), |len| file.submit(Op::SetLen { len }).wait().result);
         // A leftover file would be loaded as a segment.
-        let open =
-            sized.and_then(|_| appender(file, 0)).inspect_err(|_| drop(backend.names().remove(&path)))?;
+        let open = sized
+            .and_then(|len| if len == 0 { appender_at_open(file, 0) } else { appender(file, 0) })
+            .inspect_err(|_| drop(backend.names().remove(&path)))?;
         let state = State::new(path, Some(open), Role::Active);
         Ok(LogFile {
             backend,
@@ -252,6 +259,37 @@ impl LogFile {
         self.open_now()
     }
 
+    /// Reads the last bytes of an unchanged file once, for the checks that precede its first change.
+    pub(crate) fn keep_end(self: &Arc<Self>) -> Result<()> {
+        const KEPT_MAX: u64 = 8 << 10;
+
+        let state = self.state.read();
+        let size = self.size();
+        if state.last || state.end.is_some() || size == 0 {
+            return Ok(());
+        }
+        drop(state);
+
+        let mut bytes = vec![0; size.min(KEPT_MAX) as usize];
+        let position = size - bytes.len() as u64;
+        if self.open()?.read_at(&mut bytes, position)? == bytes.len() {
+            self.state.write().end = Some(bytes.into());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn forget_end(&self) {
+        self.state.write().end = None;
+    }
+
+    /// Opens the file for reads that can use the bytes of [`keep_end`](Self::keep_end).
+    pub(crate) fn open_end(self: &Arc<Self>) -> Result<FileEnd> {
+        let file = self.open()?;
+        let state = self.state.read();
+        let bytes = state.end.clone().unwrap_or_default();
+        Ok(FileEnd { position: self.size() - bytes.len() as u64, bytes, file })
+    }
+
     /// Returns the appender if that needs no I/O and no wait.
     pub(crate) fn try_open(&self) -> Option<Arc<dyn Appender>> {
         self.touch();
@@ -268,7 +306,7 @@ impl LogFile {
             return Err(Error::Closed { path: state.path.clone() });
         }
         let file = open_file(&*self.backend, &state.path, OpenHow::Write)?;
-        let open = appender(file, self.size()).map_err(|error| match error.kind() {
+        let open = appender_at_open(file, self.size()).map_err(|error| match error.kind() {
             // A part of the file is missing. No write has failed, so the state of the segment is still known.
             std::io::ErrorKind::UnexpectedEof => error.with_verdict(Verdict::Absent),
             _ => error,
@@ -314,7 +352,7 @@ impl LogFile {
     fn open_for_change(self: &Arc<Self>) -> Result<Arc<dyn Appender>> {
         let open = self.open()?;
         let mut state = self.state.write();
-        (state.role, state.last) = (Role::Active, true);
+        (state.role, state.last, state.end) = (Role::Active, true, None);
         Ok(open)
     }
 
@@ -507,6 +545,28 @@ impl LogFile {
         }
         state.path = to.to_path_buf();
         Ok(())
+    }
+}
+
+/// A `.log` file whose bytes from `position` on are in memory.
+pub(crate) struct FileEnd {
+    pub(crate) file: Arc<dyn Appender>,
+    position: u64,
+    bytes: Bytes,
+}
+
+impl ReadAt for FileEnd {
+    fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {
+        let rest = at.checked_sub(self.position).and_then(|skip| self.bytes.get(skip as usize..));
+        let Some(bytes) = rest.and_then(|rest| rest.get(..into.len())) else {
+            return self.file.read_at(into, at);
+        };
+        into.copy_from_slice(bytes);
+        Ok(into.len())
+    }
+
+    fn path(&self) -> PathBuf {
+        self.file.file().path()
     }
 }
 

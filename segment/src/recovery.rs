@@ -6,6 +6,7 @@ pub(crate) mod resume;
 pub(crate) mod truncate_torn_tail;
 mod unwritten;
 
+use kseg_format::LeaderEpoch;
 use kseg_format::transaction_index::AbortedTransaction;
 use kseg_format::{Batch, BatchHeader, CheckedBatch, DecodeError, Offset};
 
@@ -55,6 +56,8 @@ pub struct Recovered {
 /// The result of scanning from the last index entry to the end of the file.
 #[derive(Debug)]
 pub(crate) struct TailScan {
+    /// The leader epoch of the last batch.
+    epoch: Option<LeaderEpoch>,
     /// The offset after the last complete batch, or the base offset if there is none.
     pub(crate) next_offset: Offset,
     /// The position at which the complete batches end.
@@ -262,6 +265,7 @@ impl Segment {
     /// [`Error::Io`] if a file cannot be read.
     #[doc(hidden)]
     pub fn is_as_left(&self, expected: Option<Offset>) -> Result<bool> {
+        self.log.keep_end()?;
         let tail = self.scan_tail()?;
         if expected.map_or(tail.in_order, |end| end == tail.next_offset) {
             if expected.is_some() {
@@ -290,6 +294,26 @@ impl Segment {
         }
     }
 
+    /// Returns whether a log's last segment has batches that end at `end`, and an offset index that leads there. Changes no file.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if a file cannot be read.
+    #[doc(hidden)]
+    pub fn ends_at(&self, end: Offset) -> Result<bool> {
+        self.log.keep_end()?;
+        Ok(self.size() > 0 && self.open_offset_index_if_sound()? && self.next_offset()? == end)
+    }
+
+    /// Returns the leader epoch of the last batch, unless its offset index needs a rebuild. Changes no file.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if a file cannot be read.
+    #[doc(hidden)]
+    pub fn last_epoch(&self) -> Result<Option<LeaderEpoch>> {
+        self.log.keep_end()?;
+        if self.open_offset_index_if_sound()? { Ok(self.scan_tail()?.epoch) } else { Ok(None) }
+    }
+
     /// Returns the offset after the last complete batch, or the base offset if there is none.
     ///
     /// # Errors
@@ -303,9 +327,9 @@ impl Segment {
     /// Scans the batch headers from the last index entry to the end of the file.
     pub(crate) fn scan_tail(&self) -> Result<TailScan> {
         let entry = self.with_offset_index(last_entry)?;
-        let file = self.log.open()?;
-        let mut walk = Headers::of_tail(&*file, u64::from(entry.position), self.size());
-        let (mut next_offset, mut in_order) = (self.base, true);
+        let file = self.log.open_end()?;
+        let mut walk = Headers::of_tail(&file, u64::from(entry.position), self.size());
+        let (mut next_offset, mut in_order, mut epoch) = (self.base, true, None);
         // Older Kafka versions index a multi-batch append by its last offset and its first position.
         let mut met = entry.position == 0;
         let fault = loop {
@@ -313,6 +337,7 @@ impl Segment {
                 Ok(Some((_, header))) => {
                     in_order &= out_of_order_offset(&header, next_offset).is_none();
                     met |= header.last_offset() == entry.offset;
+                    epoch = header.leader_epoch();
                     next_offset = header.next_offset();
                 }
                 Ok(None) => break None,
@@ -320,7 +345,7 @@ impl Segment {
                 Err(e) => return Err(e),
             }
         };
-        Ok(TailScan { next_offset, valid_bytes: walk.position(), fault, in_order: in_order && met })
+        Ok(TailScan { next_offset, epoch, valid_bytes: walk.position(), fault, in_order: in_order && met })
     }
 
     /// Returns whether the out-of-range offset `last` is corrupt, which is assumed if the next batch does not

@@ -112,7 +112,7 @@ impl RollingLog {
         let names = backend.names();
         DirAnchor::create(names, dir, || names.create_dir_all(dir))?;
         names.sync_ancestors(dir)?;
-        let (anchor, lock) = DirAnchor::lock(&backend, dir, |names| names.lock_dir(dir))?;
+        let (anchor, lock) = DirAnchor::lock(&backend, dir, |anchored| anchored.names().lock_dir(dir))?;
         let backend = anchor.wrap_relieved(backend);
         let names = backend.names();
 

@@ -58,8 +58,8 @@ impl Segment {
         if size == 0 {
             return Ok(None);
         }
-        let file = self.log.open()?;
-        let Some((_, header)) = Headers::new(&*file, 0, size).next()? else { return Ok(None) };
+        let file = self.log.open_end()?;
+        let Some((_, header)) = Headers::new(&file, 0, size).next()? else { return Ok(None) };
         let first = header.max_timestamp();
         self.first_timestamp.note(tail, first);
         Ok(first)
@@ -154,11 +154,11 @@ impl Segment {
 
     /// Raises `largest` to the newest timestamp in `positions`. Fails at a corrupt header.
     pub(crate) fn raise_largest(&self, positions: Range<u64>, largest: &mut TimestampOffset) -> Result<()> {
-        let file = self.log.open()?;
-        let mut walk = Headers::of_tail(&*file, positions.start, positions.end);
+        let end = self.log.open_end()?;
+        let mut walk = Headers::of_tail(&end, positions.start, positions.end);
         while let Some((position, header)) = walk.next()? {
             if header.max_timestamp() > largest.timestamp
-                && !has_damaged_timestamp(&*file, position, &header)?
+                && !has_damaged_timestamp(&*end.file, position, &header)?
             {
                 *largest =
                     TimestampOffset { timestamp: header.max_timestamp(), offset: header.last_offset() };

@@ -191,7 +191,7 @@ impl Manager {
             }
         }
         shared.checkpoints.anchor(dir, log.dir_anchor());
-        shared.checkpoints.add(dir)?;
+        shared.checkpoints.add(dir, true)?;
         let from = shared.logs.get(partition).map(|managed| managed.dir.clone());
         let offset = match &from {
             Some(from) => shared.checkpoints.get(from, partition)?,

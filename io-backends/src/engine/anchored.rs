@@ -52,7 +52,7 @@ impl DirAnchor {
     pub fn lock(
         backend: &Arc<dyn Backend>,
         dir: &Path,
-        lock: impl FnOnce(&dyn Namespace) -> Result<Box<dyn Held>, IoError>,
+        lock: impl FnOnce(&dyn Backend) -> Result<Box<dyn Held>, IoError>,
     ) -> Result<(DirAnchor, Box<dyn Held>), IoError> {
         let names = backend.names();
         let create = || DirAnchor::create(names, dir, || names.create_dir_all(dir));
@@ -75,7 +75,7 @@ impl DirAnchor {
         let anchor = anchor.or_else(|| is_real().then(|| Anchor::open(dir, false)));
         let anchor = anchor.transpose().map_err(|source| IoError::new("open", dir, source))?.map(Arc::new);
         let this = DirAnchor { dir: dir.into(), anchor };
-        let lock = lock(this.wrap_relieved(Arc::clone(backend)).names())?;
+        let lock = lock(&*this.wrap_relieved(Arc::clone(backend)))?;
         let guard = AnchoredLock { _lock: lock, anchor: this.anchor.clone() };
         Ok((this, Box::new(guard)))
     }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use rustix::io::Errno;
 
 use crate::align::Align;
-use crate::backend::{Address, Backend, FileCaps, Namespace, OpenHow, RawFile, read_now};
+use crate::backend::{Backend, FileCaps, Incidental, Namespace, OpenHow, RawFile, read_now};
 use crate::engine::memory::contents::Contents;
 use crate::engine::memory::lock::Lock;
 use crate::engine::memory::tree::Tree;
@@ -131,7 +131,7 @@ impl RawFile for MemoryFile {
     }
 
     fn caps(&self) -> FileCaps {
-        let address = Address(Some(Arc::as_ptr(&self.file).addr()));
+        let address = Incidental(Some(Arc::as_ptr(&self.file).addr()));
         FileCaps { write_through: true, descriptor: false, address, ..FileCaps::NONE }
     }
 

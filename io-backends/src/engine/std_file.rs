@@ -10,6 +10,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use rustix::fs::OFlags;
@@ -19,6 +20,7 @@ use rustix::process::{Resource, getrlimit};
 use crate::align::Align;
 use crate::append::LEN_MAX;
 use crate::append_plan::{AppendPlan, Space};
+use crate::backend::Incidental;
 use crate::backend::{Backend, BackendId, FileCaps, Namespace, OpenHow, RawFile, check_read};
 use crate::engine::mapped::MappedFile;
 use crate::engine::probe_dir;
@@ -127,6 +129,8 @@ pub(crate) struct StdFile {
     inode: Arc<Inode>,
     /// The device and inode number at the open.
     key: (u64, u64),
+    /// The length and the modification time at the open.
+    opened: (u64, SystemTime),
     disk: DiskId,
     file_system: LazyFileSystem,
     mapping_cache: MappingCache,
@@ -233,6 +237,7 @@ impl StdFile {
             path: path.into(),
             inode,
             key: (metadata.dev(), metadata.ino()),
+            opened: (metadata.len(), metadata.modified()?),
             disk: DiskId::of(&metadata),
             file_system: LazyFileSystem::new(file_system_of(metadata.dev())),
             mapping_cache: MappingCache::default(),
@@ -592,6 +597,7 @@ impl RawFile for StdFile {
             disk: self.disk,
             // A copy to the upper layer can change it.
             inode: self.copy_up.is_none().then_some(self.key),
+            opened: Incidental(Some(self.opened)),
             ..FileCaps::NONE
         }
     }

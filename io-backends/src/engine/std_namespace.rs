@@ -14,13 +14,14 @@ use rustix::fs::{FileType, OFlags};
 
 use crate::backend::real_path::canonical;
 use crate::backend::{Entry, Kind, Namespace, Stat, combine};
+use crate::engine::std_file::read_full;
 use crate::error::{IoError, Verdict};
 use crate::op::Done;
-use crate::os::anchor::{disk_at, file_system_at, resolve};
+use crate::os::anchor::{Loan, borrow_or_open, disk_at, file_system_at, is_host_root, resolve};
 use crate::os::create;
 use crate::os::file_sync::FileSync;
 use crate::os::inode::Inode;
-use crate::os::located::{Link, Located, name_of};
+use crate::os::located::{Link, Located};
 use crate::os::lock::{Claim, DirLock, Held, LockMode, SubdirLock, lock_file};
 use crate::os::platform;
 use crate::os::unlink;
@@ -136,11 +137,15 @@ impl Namespace for StdNames {
             };
             let len = file.metadata()?.len();
             let mut contents = Vec::new();
-            if len <= limit {
+            if len == 0 {
+                // A file without a length, such as a pipe, gets one extra byte to show that it exceeds the limit.
+                file.take(limit.saturating_add(1)).read_to_end(&mut contents)?;
+            } else if len <= limit {
                 let size = usize::try_from(len).map_err(|_| io::ErrorKind::OutOfMemory)?;
                 contents.try_reserve_exact(size).map_err(|_| io::ErrorKind::OutOfMemory)?;
-                // A file without a length, such as a pipe, gets one extra byte to show that it exceeds the limit.
-                file.take(if len > 0 { len } else { limit.saturating_add(1) }).read_to_end(&mut contents)?;
+                contents.resize(size, 0);
+                let count = read_full(&mut contents, 0, |into, _| (&file).read(into))?;
+                contents.truncate(count);
             }
             let len = len.max(contents.len() as u64);
             if len > limit {
@@ -213,7 +218,7 @@ impl Namespace for StdNames {
 
     fn available_space(&self, path: &Path) -> Option<u64> {
         let stat = platform::space_at(&resolve(path)).ok()?;
-        usable_bytes(&stat, platform::is_host_root)
+        usable_bytes(&stat, is_host_root)
     }
 }
 
@@ -305,16 +310,15 @@ fn present(result: io::Result<()>) -> io::Result<bool> {
 
 fn list(dir: &Located<'_>, with_lengths: bool) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
-    for entry in dir.entries()? {
-        let entry = entry?;
-        let name = name_of(&entry);
+    let file = borrow_or_open(dir, Loan::Listing)?;
+    for (name, file_type) in platform::list(&file)? {
         // The type usually comes with the name.
-        let found = match entry.file_type() {
+        let found = match file_type {
             FileType::Directory => Some((Kind::Dir, 0)),
             FileType::RegularFile if !with_lengths => Some((Kind::File, 0)),
-            _ => stat(&dir.with(&dir.path.join(name)))?.map(|stat| (stat.kind, stat.len)),
+            _ => stat(&dir.with(&dir.path.join(&name)))?.map(|stat| (stat.kind, stat.len)),
         };
-        entries.extend(found.map(|(kind, len)| Entry { name: name.to_owned(), kind, len }));
+        entries.extend(found.map(|(kind, len)| Entry { name, kind, len }));
     }
     entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     Ok(entries)

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::sync::atomic::Ordering;
 
 use rustix::fs::OFlags;
 
@@ -69,35 +69,56 @@ pub(crate) fn resolve(path: &Path) -> Located<'_> {
     redirected.ok().flatten().unwrap_or(Located::plain(path))
 }
 
-/// Returns the file system of the current call's open directory, if `is_wanted` accepts that directory.
-fn known_file_system(is_wanted: impl FnOnce(&Anchor) -> bool) -> Option<FileSystem> {
+/// Passes the open directory of the current call to `query`.
+fn known<T>(query: impl FnOnce(&Anchor, &Arc<File>) -> Option<T>) -> Option<T> {
     let known = SCOPE.try_with(|scope| match &*scope.borrow() {
-        Scope::Redirect(anchor, _) if is_wanted(anchor) => Some(anchor.file_system),
+        Scope::Redirect(anchor, dir) => query(anchor, dir),
         _ => None,
     });
     known.ok().flatten()
 }
 
+/// A use that changes the state of a directory's descriptor, so that only one caller can share the anchor's.
+#[derive(Clone, Copy)]
+pub(crate) enum Loan {
+    Lock,
+    Listing,
+}
+
+/// Opens the directory `at` for reading. The first `loan` of each kind in an open directory takes no system call.
+pub(crate) fn borrow_or_open(at: &Located<'_>, loan: Loan) -> io::Result<Arc<File>> {
+    let borrowed = known(|anchor, dir| {
+        let is_free = at.is_start() && anchor.can_lend[loan as usize].swap(false, Ordering::Relaxed);
+        is_free.then(|| Arc::clone(dir))
+    });
+    borrowed.map_or_else(|| at.open(OFlags::DIRECTORY).map(Arc::new), Ok)
+}
+
+/// Returns the attributes that the directory `at` had when it was opened, if it is that of the current call.
+pub(crate) fn attributes_at_open(at: &Located<'_>) -> Option<Attributes> {
+    known(|anchor, _| at.is_start().then_some(anchor.attributes))
+}
+
+/// Works like [`platform::is_host_root`]. An open directory asks once.
+pub(crate) fn is_host_root() -> bool {
+    let known = known(|anchor, _| Some(*anchor.is_host_root.get_or_init(platform::is_host_root)));
+    known.unwrap_or_else(platform::is_host_root)
+}
+
 /// Returns the file system of `path`. In an open directory, that takes no system call and ignores mounts below it.
 pub(crate) fn file_system_at(path: &Path) -> FileSystem {
-    let known = known_file_system(|anchor| path.starts_with(&anchor.root));
+    let known = known(|anchor, _| path.starts_with(&anchor.root).then_some(anchor.file_system));
     known.unwrap_or_else(|| platform::file_system_at(&resolve(path)))
 }
 
 /// Returns the file system of a `device`, if that is known without a system call.
 pub(crate) fn file_system_of(device: u64) -> Option<FileSystem> {
-    known_file_system(|anchor| anchor.key.0 == device)
+    known(|anchor, _| (anchor.attributes.device == device).then_some(anchor.file_system))
 }
 
 /// Returns the disk of `file`, which is at `path`. In an open directory, that takes no system call and ignores mounts below it.
 pub(crate) fn disk_at(path: &Path, file: &File) -> DiskId {
-    let known = SCOPE.try_with(|scope| match &*scope.borrow() {
-        Scope::Redirect(anchor, _) if path.starts_with(&anchor.root) => Some(anchor.disk()),
-        _ => None,
-    });
-    known
-        .ok()
-        .flatten()
+    known(|anchor, _| path.starts_with(&anchor.root).then(|| anchor.disk()))
         .unwrap_or_else(|| file.metadata().map_or(DiskId::UNKNOWN, |metadata| DiskId::of(&metadata)))
 }
 
@@ -105,10 +126,10 @@ pub(crate) fn disk_at(path: &Path, file: &File) -> DiskId {
 #[derive(Debug)]
 pub(crate) struct Anchor {
     root: Arc<Path>,
-    /// Device and inode number.
-    key: (u64, u64),
-    /// Tells the directory from a later one with the same inode number.
-    created: Option<SystemTime>,
+    attributes: Attributes,
+    is_host_root: real::OnceLock<bool>,
+    /// Whether the handle is still free for each [`Loan`]. Relaxed: it publishes no other data.
+    can_lend: [real::AtomicBool; 2],
     /// Whether calls reach the engine on the caller's thread, where it can see the scope.
     redirects: bool,
     file_system: FileSystem,
@@ -118,12 +139,16 @@ pub(crate) struct Anchor {
 
 impl Anchor {
     pub(crate) fn open(root: &Path, redirects: bool) -> io::Result<Anchor> {
-        let dir = Located::plain(root).open(HANDLE | OFlags::DIRECTORY)?;
+        let at = Located::plain(root);
+        let readable = at.open(OFlags::DIRECTORY);
+        let can_lend = [readable.is_ok(); 2].map(real::AtomicBool::new);
+        let dir = readable.or_else(|_| at.open(HANDLE | OFlags::DIRECTORY))?;
         let attributes = Attributes::of(&dir.metadata()?)?;
         Ok(Anchor {
             root: root.into(),
-            key: attributes.key(),
-            created: attributes.created,
+            attributes,
+            is_host_root: real::OnceLock::new(),
+            can_lend,
             redirects: redirects && cfg!(not(portable)),
             file_system: platform::file_system(&dir),
             handle: real::Mutex::new(Some(Arc::new(dir))),
@@ -131,7 +156,7 @@ impl Anchor {
     }
 
     pub(crate) fn disk(&self) -> DiskId {
-        DiskId::of_device(self.key.0)
+        DiskId::of_device(self.attributes.device)
     }
 
     /// Closes the descriptor, which would otherwise keep the file system mounted.
@@ -146,7 +171,7 @@ impl Anchor {
     pub(crate) fn scope(self: &Arc<Self>) -> io::Result<Scope> {
         let handle = self.handle.lock().clone();
         // The inode number of an open directory is not reused.
-        let created = if handle.is_some() { None } else { self.created };
+        let created = if handle.is_some() { None } else { self.attributes.created };
         if let Some(dir) = handle
             && self.redirects
             && SCOPE.try_with(|_| ()).is_ok()
@@ -155,7 +180,10 @@ impl Anchor {
         }
 
         match Located::plain(&self.root).attributes(Link::Follow) {
-            Ok(found) if found.key() == self.key && created.is_none_or(|at| found.created == Some(at)) => {
+            Ok(found)
+                if found.key() == self.attributes.key()
+                    && created.is_none_or(|at| found.created == Some(at)) =>
+            {
                 Ok(Scope::Plain)
             }
             Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {

@@ -98,6 +98,11 @@ impl<'p> Located<'p> {
         self.start.as_deref()
     }
 
+    /// Returns whether this is the open directory itself.
+    pub(crate) fn is_start(&self) -> bool {
+        self.start.is_some() && self.path.as_os_str().is_empty()
+    }
+
     /// Returns the first two arguments of a system call.
     pub(crate) fn arguments(&self) -> (BorrowedFd<'_>, &Path) {
         match &self.start {

@@ -18,14 +18,14 @@ use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
 use rustix::fs::{FileType, FlockOperation, OFlags, flock};
 
 use crate::error::{IoError, Verdict};
-use crate::os::anchor::resolve;
-use crate::os::create::open_or_create;
+use crate::os::anchor::{Loan, attributes_at_open, borrow_or_open, resolve};
+use crate::os::create::{Opened, open_or_create};
 use crate::os::located::{Link, Located};
 use crate::os::platform::set_lock;
 use crate::sync::real;
@@ -74,21 +74,22 @@ impl FileLock {
         let access = if mode == LockMode::Exclusive { OFlags::RDWR } else { OFlags::RDONLY };
         loop {
             // Without O_NONBLOCK, opening a FIFO of this name would hang.
-            if let Some(lock) =
-                FileLock::claim(open_or_create(at, access | OFlags::NONBLOCK)?.file, at, mode)?
-            {
+            let opened = open_or_create(at, access | OFlags::NONBLOCK)?;
+            if let Some(lock) = FileLock::claim(opened, at, mode)? {
                 return Ok(lock);
             }
         }
     }
 
-    /// Locks `file`, which was opened at this location. Returns `None` if it was removed or replaced since: the next caller would
+    /// Locks a file that was opened at this location. Returns `None` if it was removed or replaced since: the next caller would
     /// lock a different file.
-    fn claim(file: File, at: &Located<'_>, mode: LockMode) -> io::Result<Option<FileLock>> {
+    fn claim(opened: Opened, at: &Located<'_>, mode: LockMode) -> io::Result<Option<FileLock>> {
+        let Opened { file, metadata, .. } = opened;
         set_lock(&file, Some(mode)).map_err(explain_conflict)?;
         let lock = FileLock(file);
         match at.attributes(Link::Follow) {
-            Ok(named) => Ok((named.key() == key(&lock.0.metadata()?)).then_some(lock)),
+            Ok(named) if named.key() == key(&metadata) => Ok(Some(lock)),
+            Ok(_) => Ok(None),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
@@ -108,11 +109,11 @@ impl Drop for FileLock {
 ///
 /// It is a `flock`, because an exclusive record lock needs a descriptor that is open for writing.
 #[derive(Debug)]
-pub(crate) struct DirLock(File);
+pub(crate) struct DirLock(Arc<File>);
 
 impl DirLock {
     pub(crate) fn take(at: &Located<'_>, mode: LockMode) -> io::Result<DirLock> {
-        let dir = at.open(OFlags::DIRECTORY)?;
+        let dir = borrow_or_open(at, Loan::Lock)?;
         let operation = match mode {
             LockMode::Shared => FlockOperation::NonBlockingLockShared,
             LockMode::Exclusive => FlockOperation::NonBlockingLockExclusive,
@@ -184,7 +185,7 @@ static CLAIMED: LazyLock<real::Mutex<HashSet<ClaimKey>>> = LazyLock::new(Default
 
 impl Claim {
     pub(crate) fn take(dir: &Located<'_>) -> io::Result<Claim> {
-        let found = dir.attributes(Link::Follow)?;
+        let found = attributes_at_open(dir).map_or_else(|| dir.attributes(Link::Follow), Ok)?;
         if found.kind != FileType::Directory {
             return Err(io::ErrorKind::NotADirectory.into());
         }
@@ -259,11 +260,19 @@ mod tests {
         let path = dir.path().join(".lock");
         let removed = open(&path);
         fs::remove_file(&path).unwrap();
-        assert!(FileLock::claim(removed, &Located::plain(&path), LockMode::Exclusive).unwrap().is_none());
+        assert!(
+            FileLock::claim(Opened::existing(removed).unwrap(), &Located::plain(&path), LockMode::Exclusive)
+                .unwrap()
+                .is_none()
+        );
         let replaced = open(&path);
         fs::write(dir.path().join("other"), b"").unwrap();
         fs::rename(dir.path().join("other"), &path).unwrap();
-        assert!(FileLock::claim(replaced, &Located::plain(&path), LockMode::Exclusive).unwrap().is_none());
+        assert!(
+            FileLock::claim(Opened::existing(replaced).unwrap(), &Located::plain(&path), LockMode::Exclusive)
+                .unwrap()
+                .is_none()
+        );
         // The next caller locks the file that now has this name.
         let held = FileLock::take(&Located::plain(&path), LockMode::Exclusive).unwrap();
         assert_eq!(key(&held.0.metadata().unwrap()), key(&fs::metadata(&path).unwrap()));

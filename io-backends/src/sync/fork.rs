@@ -7,7 +7,7 @@ use std::sync::{Once, OnceLock};
 static FORKS: AtomicU32 = AtomicU32::new(0);
 
 /// Returns a number that is one higher in a forked child than in its parent.
-pub(crate) fn fork_depth() -> u32 {
+pub fn fork_depth() -> u32 {
     extern "C" fn count_fork() {
         FORKS.fetch_add(1, Ordering::Relaxed);
     }

@@ -8,7 +8,8 @@ use kseg_io_backends::internal::DirAnchor;
 use kseg_io_backends::{Backend, Held, MemoryBackend, OpenHow, StdBackend, Verdict};
 
 fn lock(backend: Arc<dyn Backend>, dir: &Path) -> (Arc<dyn Backend>, Box<dyn Held>) {
-    let (anchor, held) = DirAnchor::lock(&backend, dir, |names| names.lock(&dir.join(".lock"))).unwrap();
+    let (anchor, held) =
+        DirAnchor::lock(&backend, dir, |anchored| anchored.names().lock(&dir.join(".lock"))).unwrap();
     (anchor.wrap(backend), held)
 }
 

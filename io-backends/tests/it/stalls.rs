@@ -90,8 +90,9 @@ fn a_stalled_disk_stops_no_append_flush_or_tail_of_another() {
 fn the_blocking_jobs_of_one_disk_leave_threads_for_another() {
     let Some(disk) = fixtures::on_loop("ext4", 512, 16 << 20) else { return };
     let (dir, backend) = (fixtures::on_disk(), kseg_io_backends::open("std").unwrap());
-    let [stalled, healthy] = [disk.path(), dir.path()]
-        .map(|dir| DirAnchor::lock(&backend, dir, |names| names.lock(&dir.join(".lock"))).unwrap().0);
+    let [stalled, healthy] = [disk.path(), dir.path()].map(|dir| {
+        DirAnchor::lock(&backend, dir, |anchored| anchored.names().lock(&dir.join(".lock"))).unwrap().0
+    });
 
     let stall = Arc::new(Barrier::new(65));
     for stall in vec![stall.clone(); 64] {

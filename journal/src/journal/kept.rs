@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
+use kseg_io_backends::internal::len_at_open;
 use kseg_io_backends::{Backend, IoError, OpenHow, RawFile, Verdict};
 
 use super::{Journal, START, Slot};
@@ -42,7 +43,7 @@ struct Image {
 impl Image {
     /// Returns `None` if the file has no valid header.
     fn read(file: &dyn RawFile) -> Result<Option<Image>, IoError> {
-        let len = file.len()?;
+        let len = len_at_open(file)?;
         let mut bytes = vec![0; len.min(FILE_MAX) as usize];
         let count = file.read_at(&mut bytes, 0)?;
         bytes.truncate(count);
@@ -138,10 +139,10 @@ pub fn empty_files() -> [(&'static str, Vec<u8>); 2] {
 impl Journal {
     /// Continues the journal in `dir` after `mark`, without a write. `size_max` is that of [`create`](Self::create).
     ///
-    /// Returns `None` unless the files are intact and end there.
+    /// Returns `None` unless the files are intact and end there. The caller must exclude other writers.
     ///
     /// # Errors
-    /// Fails if a file cannot be opened, locked or read.
+    /// Fails if a file cannot be opened or read.
     #[doc(hidden)]
     pub fn resume(
         backend: Arc<dyn Backend>,
@@ -166,9 +167,8 @@ impl Journal {
             slots.push(slot);
         }
 
-        let lock = backend.names().lock(&dir.join(FILE_NAMES[0]))?;
         let slots = slots.try_into().expect("a journal has two files");
-        let journal = Journal::of_files(backend, dir, slots, lock, size_max);
+        let journal = Journal::of_files(backend, dir, slots, None, size_max);
 
         let mut state = journal.state.lock();
         if state.active.header != mark.header {
@@ -178,6 +178,13 @@ impl Journal {
         drop(state);
 
         Ok(Some(journal))
+    }
+
+    /// Lowers the size limit of a resumed journal, before its first commit.
+    #[doc(hidden)]
+    pub fn limit_size(&self, size_max: u64) {
+        let mut state = self.state.lock();
+        state.file_size_max = state.file_size_max.min(size_max / 2 / START * START);
     }
 
     /// Returns the size of the frames of earlier runs. The first checkpoint frees them.

@@ -88,9 +88,9 @@ impl Journal {
     }
 
     /// Returns the number of zeros to write after the next frame of `slot`, which ends at `end`.
-    pub(super) fn zeros_after_frame(&self, slot: &Slot, end: u64) -> u64 {
+    pub(super) fn zeros_after_frame(slot: &Slot, end: u64, size_max: u64) -> u64 {
         // The zeros grow with the file, so a small journal stays small.
-        let zeros = end.min(ZEROS_MAX).min(self.file_size_max.saturating_sub(end));
+        let zeros = end.min(ZEROS_MAX).min(size_max.saturating_sub(end));
         let frame_len = end - slot.end;
         if end > slot.written_end && FRAMES_MIN * frame_len <= zeros { zeros } else { 0 }
     }

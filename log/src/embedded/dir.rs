@@ -42,6 +42,10 @@ pub(crate) struct DirStore {
     had_journal: bool,
     /// Whether the store was not closed, and had lost the manifest that would claim its journal.
     may_have_had_journal: bool,
+    /// Whether the directory may have a pending file that waits for its folder.
+    may_have_parked: bool,
+    /// The modification times of the manifest and of `kseg-topics.json` at the open.
+    modified: [u64; 2],
     /// Whether the manifest stands for the folders of partitions until they are opened.
     pub(super) trusts_folders: bool,
     /// Disabled unless the options give it a size.

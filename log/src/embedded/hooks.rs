@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
+use kseg_io_backends::Entry;
 use kseg_journal::internal::{Ending, ending};
 use kseg_segment::Segment;
 
@@ -157,9 +158,18 @@ pub(crate) fn before_serving_log(dir: &DirInner, log: &Log) -> Result<()> {
     dir.commit_if_postponed(log)
 }
 
-/// Returns the claim about a partition, or fails if its folder lacks claimed records.
-pub(crate) fn check_partition(dir: &DirInner, partition: &TopicPartition) -> Result<Option<PartitionClaim>> {
-    dir.check_claim(partition)
+/// Returns the claim about a partition, or fails if its folder lacks claimed records. `listed` are its entries, if they are known.
+pub(crate) fn check_partition(
+    dir: &DirInner,
+    partition: &TopicPartition,
+    listed: &mut Option<Vec<Entry>>,
+) -> Result<Option<PartitionClaim>> {
+    dir.check_claim(partition, listed)
+}
+
+/// Fails if the last claimed batch has other offsets than it was written with. Returns `true` instead if no repair would fit.
+pub(crate) fn check_last_batch(log: &Inner, mode: RecoveryMode) -> Result<bool> {
+    log.check_last_batch(mode)
 }
 
 /// Calls [`DirInner::open_at`], and checks the log against its `claim`.
@@ -169,8 +179,9 @@ pub(crate) fn open_log(
     claim: Option<&PartitionClaim>,
     options: OpenOptions,
     mode: RecoveryMode,
+    listed: Option<Vec<Entry>>,
 ) -> Result<Arc<Log>> {
-    dir.open_claimed(partition, claim, options, mode)
+    dir.open_claimed(partition, claim, options, mode, listed)
 }
 
 /// Returns whether a directory's manifest lists the segments of `partition`.
@@ -201,7 +212,7 @@ pub(crate) fn resume_point(log: &Inner, segment: &Segment, durable: Offset) -> R
 
 /// Appends the batches of the log's pending file, if it has one.
 pub(crate) fn after_load(log: &mut Log, mode: RecoveryMode) -> Result<()> {
-    log.restore_pending(mode.on_gap)
+    if log.load_report().has_pending_file { log.restore_pending(mode.on_gap) } else { Ok(()) }
 }
 
 // Opening a directory

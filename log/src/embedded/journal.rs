@@ -51,6 +51,7 @@ use crate::kafka::dir_shared::DirShared;
 use crate::kafka::partition::Inner;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::scheduler::Scheduler;
+use crate::sync::AtomicBool;
 use crate::sync::{AtomicUsize, Mutex, RwLock, for_each};
 
 /// The largest entry buffer that is kept for reuse.
@@ -68,6 +69,8 @@ pub(crate) struct SharedJournal {
     errors: BackgroundErrors,
     /// Held while the files are created or removed.
     files: Mutex<Files>,
+    /// Whether the limit of a resumed journal does not reflect the free space yet. Relaxed: it only saves a query.
+    is_oversized: AtomicBool,
     schedule: Mutex<Schedule>,
     /// Memory for the next entry.
     buffer: Mutex<Vec<u8>>,
@@ -111,6 +114,7 @@ impl SharedJournal {
             shared,
             errors,
             files: Mutex::default(),
+            is_oversized: AtomicBool::new(false),
             schedule: Mutex::default(),
             buffer: Mutex::default(),
             touched: Mutex::default(),

@@ -17,16 +17,19 @@
 
 use std::ops::Range;
 use std::path::Path;
+use std::path::PathBuf;
 
 use kseg_format::Offset;
 use kseg_format::metadata_files::{MetaProperties, PartitionMetadata};
 use kseg_io_backends::internal::SlotFile;
+use kseg_io_backends::internal::Slots;
 use kseg_io_backends::{Backend, Entry, OpenHow};
 use kseg_segment::{BatchReader, FileKind, Suffix, file_name};
 
 use crate::error::{Error, Result};
 use crate::files::legacy;
 use crate::files::segment_names::parse_own_name;
+use crate::inspect::read_only::lone::parent_of;
 use crate::own_files;
 
 /// The contents of the checkpoint file.
@@ -105,7 +108,10 @@ impl LogState {
 
     pub fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<LogState>> {
         let path = dir.join(own_files::STATE);
-        let slots = SlotFile::read(backend.names(), &path)?;
+        LogState::of_slots(SlotFile::read(backend.names(), &path)?, path)
+    }
+
+    pub(crate) fn of_slots(slots: Slots, path: PathBuf) -> Result<Option<LogState>> {
         let Some(text) = legacy::state_record(slots) else { return Ok(None) };
 
         let cause = "the file is damaged or from a newer version; run `kseg repair` on its folder";
@@ -117,16 +123,18 @@ impl LogState {
         let Some(mut stored) = LogState::read(backend, dir)? else { return Ok(None) };
         if stored.complete_from.is_some() {
             let last_segment = files_of(backend, dir, FileKind::Log)?.pop();
-            stored.drop_outdated_claim(backend, dir, last_segment)?;
+            stored.drop_outdated_claim(backend, dir, last_segment, Some(parent_of(dir)))?;
         }
         Ok(Some(stored))
     }
 
+    /// Drops the claim if Kafka may have changed the log in `dir`, which may be a partition of `data_dir`.
     pub(crate) fn drop_outdated_claim(
         &mut self,
         backend: &dyn Backend,
         dir: &Path,
         last_segment: Option<(Offset, u64)>,
+        data_dir: Option<&Path>,
     ) -> Result<()> {
         let has_grown = match self.closed_at.zip(last_segment) {
             Some(((base, size), (last, last_size))) if last == base && last_size > size => {
@@ -137,7 +145,8 @@ impl LogState {
             Some((closed, last)) => last > closed,
             None => false,
         };
-        if has_grown || backend.names().stat(&dir.with_file_name(MetaProperties::FILE_NAME))?.is_some() {
+        let properties = data_dir.map(|root| backend.names().stat(&root.join(MetaProperties::FILE_NAME)));
+        if has_grown || properties.transpose()?.flatten().is_some() {
             self.complete_from = None;
             self.no_producers = None;
         }

@@ -282,8 +282,8 @@ impl Segment<'_> {
                 ),
                 self.flushed || after < epochs.len() || found <= entry.epoch,
             )),
-            None => epochs
-                .is_empty()
+            // A log without replicas leaves the file empty for its first epoch.
+            None => (epochs.is_empty() && found.get() != 0)
                 .then(|| (format!("leader epoch {found} has no entry: the file is missing or empty"), false)),
         };
         if let Some((message, damage)) = fault

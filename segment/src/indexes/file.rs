@@ -27,6 +27,7 @@ use std::time::SystemTime;
 use kseg_format::{Offset, crc32c_append};
 use kseg_index::internal::round_down;
 use kseg_index::{Expected, Field, IndexError};
+use kseg_io_backends::internal::{len_at_open, stat_at_open};
 use kseg_io_backends::{Backend, MappedRegion, OpenHow, RawFile, Stat, Verdict};
 
 use self::kept::KeptFile;
@@ -53,6 +54,8 @@ pub(crate) struct LazyIndex<K> {
     needs_file: bool,
     /// Whether the next open first tries to create the file, and keeps its descriptor.
     expects_new_file: bool,
+    /// Whether the activation has left the open to the first use. That is usually an append, so the descriptor is kept.
+    is_deferred: bool,
     /// The start of the last block at the open, unless an earlier entry may have changed since.
     unchanged_len: Option<usize>,
     /// Whether the file may have changed since the segment was opened. The index lock orders it.
@@ -164,6 +167,7 @@ impl<K: Kind> LazyIndex<K> {
             grows: false,
             needs_file: false,
             expects_new_file: false,
+            is_deferred: false,
             unchanged_len: None,
             changed,
             modified: None,
@@ -183,6 +187,14 @@ impl<K: Kind> LazyIndex<K> {
 
     pub(crate) fn expect_new_file(&mut self) {
         self.expects_new_file = true;
+    }
+
+    pub(crate) fn is_deferred(&self) -> bool {
+        self.is_deferred
+    }
+
+    pub(crate) fn set_deferred(&mut self, is_deferred: bool) {
+        self.is_deferred = is_deferred;
     }
 
     /// Returns whether all changes since the open are in the last block. The next open checks that block.
@@ -249,15 +261,34 @@ impl<K: Kind> LazyIndex<K> {
             }
         }
 
-        let stat = self.backend.names().stat(&self.path)?;
-        let Some(Stat { len, modified, .. }) = stat else {
-            return self.create(size_max, false).map(|()| false);
+        if self.open_existing()? { Ok(true) } else { self.create(size_max, false).map(|()| false) }
+    }
+
+    /// Opens the file if it exists, and returns whether it does.
+    pub(crate) fn open_existing(&mut self) -> Result<bool> {
+        self.unchanged_len = None;
+        let how = if self.is_deferred { OpenHow::Write } else { OpenHow::Read };
+        let file = match self.open_file(how) {
+            Err(error) if error.has_verdict(Verdict::Absent) => return Ok(false),
+            file => file?,
+        };
+        let (len, modified) = match stat_at_open(&*file) {
+            Some(stat) => stat,
+            None => match self.backend.names().stat(&self.path)? {
+                Some(Stat { len, modified, .. }) => (len, modified),
+                None => return Ok(false),
+            },
         };
         self.modified = Some(modified);
 
         // No valid index is larger than its segment.
         let used = if len > MAX_SEGMENT_SIZE { 0 } else { round_down(len as usize, K::ENTRY_LEN) };
-        self.load(&*self.open_file(OpenHow::Read)?, len, used)?;
+        self.load(&*file, len, used)?;
+        if self.is_deferred
+            && let Some(open) = &self.open
+        {
+            open.file.lock().kept.keep(&*self.backend, &file);
+        }
         self.unchanged_len = (!self.has_changed()).then_some(last_block(used).start);
         Ok(true)
     }
@@ -429,7 +460,7 @@ impl<K: Kind> LazyIndex<K> {
             file => file?,
         };
 
-        let len = file.len()?;
+        let len = len_at_open(&*file)?;
         if len < expected as u64 { Err(self.shortened(expected, len)) } else { Ok((file, len)) }
     }
 

@@ -24,6 +24,7 @@ impl Segment {
 
     /// Rebuilds the open indexes, skipping batches that are unreadable or have out-of-range offsets.
     pub(crate) fn rebuild_into(&self, indexes: &mut Indexes) -> Result<()> {
+        indexes.time.set_deferred(false);
         self.fill_indexes(indexes).inspect_err(|_| indexes.release())
     }
 

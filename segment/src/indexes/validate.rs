@@ -30,11 +30,29 @@ impl Segment {
         if !indexes.offset.is_open() {
             let existed = self.open_own(&mut indexes.offset, FileKind::OffsetIndex)?;
             // An index that could not be checked must not be used.
-            self.rebuild_unless_sound(indexes, existed, Self::offset_index_is_sound)
+            self.rebuild_unless_sound(indexes, existed, indexes.active, Self::offset_index_is_sound)
                 .inspect_err(|_| if existed { indexes.offset.release() } else { indexes.offset.discard() })?;
         }
         indexes.offset.map_for_lookups();
         Ok(())
+    }
+
+    /// Opens the offset index if it needs no rebuild, and returns whether it is open.
+    pub(crate) fn open_offset_index_if_sound(&self) -> Result<bool> {
+        let mut indexes = self.indexes_mut();
+        if indexes.offset.is_open() || indexes.closed || !indexes.offset.open_existing()? {
+            return Ok(indexes.offset.is_open());
+        }
+        self.admit_indexes();
+
+        let is_sound = match self.offset_index_is_sound(&indexes) {
+            Err(Error::Index { .. }) => Ok(false),
+            is_sound => is_sound,
+        };
+        if !matches!(is_sound, Ok(true)) {
+            indexes.offset.release();
+        }
+        is_sound
     }
 
     pub(crate) fn open_time_index(&self, indexes: &mut Indexes) -> Result<()> {
@@ -50,9 +68,19 @@ impl Segment {
             if self.size() > 0 {
                 self.open_offset_index(indexes)?;
             }
+            let is_deferred = indexes.time.is_deferred();
             let existed = self.open_own(&mut indexes.time, FileKind::TimeIndex)?;
-            self.rebuild_unless_sound(indexes, existed, Self::time_index_is_sound)
-                .inspect_err(|_| if existed { indexes.time.release() } else { indexes.time.discard() })?;
+            self.rebuild_unless_sound(
+                indexes,
+                existed,
+                indexes.active && !is_deferred,
+                Self::time_index_is_sound,
+            )
+            .inspect_err(|_| if existed { indexes.time.release() } else { indexes.time.discard() })?;
+            if is_deferred {
+                indexes.time.set_capacity(self.config.index_size_max)?;
+                indexes.time.set_deferred(false);
+            }
         }
         indexes.time.map_for_lookups();
         Ok(())
@@ -90,9 +118,10 @@ impl Segment {
         &self,
         indexes: &mut Indexes,
         existed: bool,
+        was_written: bool,
         check: fn(&Segment, &Indexes) -> Result<bool>,
     ) -> Result<()> {
-        let is_sound = match (existed, indexes.active) {
+        let is_sound = match (existed, was_written) {
             (false, _) => Ok(self.size() == 0),
             // An error has closed the index, and its last entries were only in memory.
             (true, true) => Ok(false),
@@ -125,8 +154,8 @@ impl Segment {
             return Ok(true);
         }
 
-        let file = self.log.open()?;
-        let mut walk = Headers::new(&*file, u64::from(last.position), self.size());
+        let file = self.log.open_end()?;
+        let mut walk = Headers::new(&file, u64::from(last.position), self.size());
         match walk.next() {
             Ok(Some((_, header))) if is_short(header.size()) => Ok(false),
             Ok(Some((_, header))) => {
@@ -147,10 +176,10 @@ impl Segment {
         let first = indexes.time.first_checked_entry();
         indexes.time.read(&|| self.limit_cache(), |index| index.check_from(first, self.offset_limit()))?;
 
-        let file = self.log.open()?;
+        let file = self.log.open_end()?;
         if is_empty {
             // Valid only if no batch has a timestamp. Checking the first batch is almost always enough.
-            return match Headers::new(&*file, 0, self.size()).next() {
+            return match Headers::new(&file, 0, self.size()).next() {
                 Err(e @ Error::Io(_)) => Err(e),
                 Ok(Some((_, header))) => Ok(header.max_timestamp().is_none()),
                 _ => {
@@ -162,7 +191,7 @@ impl Segment {
 
         let last = indexes.time.at_end(|index| Ok(index.last_entry()))?;
         let entry = indexes.offset.read(&|| self.limit_cache(), |index| Ok(index.lookup(last.offset)))?;
-        let mut walk = Headers::of_tail(&*file, u64::from(entry.position), self.size());
+        let mut walk = Headers::of_tail(&file, u64::from(entry.position), self.size());
         let mut headers = std::iter::from_fn(|| Some(walk.next().ok()??.1));
         let indexed = headers.find(|header| header.last_offset() >= last.offset);
         if !indexed.is_some_and(|h| h.last_offset() == last.offset && h.max_timestamp() == last.timestamp) {

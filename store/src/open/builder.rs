@@ -12,7 +12,7 @@ use kseg_log::config::{ConfigOrigin, ConfigResolver, ConfigSources};
 use kseg_log::directory::{DirContents, parse_dir_name};
 use kseg_log::internal::files::{Condition, SavedConfig};
 use kseg_log::internal::inspect::{DirSnapshot, DirState, check_version};
-use kseg_log::internal::own_files::RESTORE_STAGING;
+use kseg_log::internal::own_files::{BACKUP_MANIFEST, RESTORE_STAGING, STORE_ID};
 use kseg_log::internal::store::StoreDir;
 use kseg_log::runtime::{Scheduler, ThreadScheduler};
 use kseg_log::{LogConfig, LogDir, LogDirOptions};
@@ -380,17 +380,24 @@ impl StoreBuilder {
             return Ok(Store { shared, recovery });
         }
 
-        shared.catalog.reserve.start(shared.catalog.partition_count());
+        let is_undisturbed = shared.catalog.dir.was_undisturbed();
+        let has = |name: &str| entries.iter().any(|entry| entry.name == name);
+
+        shared.catalog.reserve.start(shared.catalog.partition_count(), !is_undisturbed);
         shared.positions.try_restore(&shared.catalog);
         shared.positions.drain_if_space(&shared.catalog)?;
         let source = backup::OpenStore::new(&shared);
         // Another process that uploads the store cannot assign the id.
-        backup::Source::ensure_id(&source)?;
+        if !(is_undisturbed && has(STORE_ID)) {
+            backup::Source::ensure_id(&source)?;
+        }
         if let Some(archive) = archive {
             archive.start(source)?;
         }
         shared.catalog.dir.start_resume_points(self.recovery_bytes);
-        scheduler.watch(&shared.catalog, &shared.positions);
+        if !is_undisturbed || has(BACKUP_MANIFEST) {
+            scheduler.watch(&shared.catalog, &shared.positions);
+        }
         let standby = Arc::downgrade(&scheduler);
         let is_postponed = move || standby.upgrade().is_none_or(|standby| standby.is_postponing());
         shared.maintenance.start(
@@ -422,13 +429,13 @@ impl StoreBuilder {
             other => other.into(),
         };
 
-        refuse_nested(&**backend, path)?;
         let mut entries = None;
         let on_lock = |listed: &[Entry]| reserve.adopt(entries.insert(listed.to_vec()));
         if let Some(dir) = StoreDir::open_closed(path, options.clone(), SURVEYOR, on_lock) {
             return Ok((dir.map_err(convert)?, entries));
         }
 
+        refuse_nested(&**backend, path)?;
         check_version(&*reserve.outside, path)?;
         backup::finish_interrupted(&*reserve.outside, path)?;
         reserve.find();

@@ -16,9 +16,9 @@ use crate::open::{losses, positions};
 use crate::space::removals;
 use crate::topics::catalog::{EXTRA_FOLDER, LOAD_THREADS};
 use crate::topics::config::are_lost;
-use crate::topics::dormant::{Dormant, MANAGED_AT_ONCE_MAX};
+use crate::topics::dormant::{Dormant, REPAIRED_AT_ONCE_MAX};
 use crate::topics::positions::TOPIC;
-use crate::topics::retention::is_managed;
+
 use crate::{Backend, Error, RecoveryReport, Result};
 
 /// Loads the topics. Those that are unwritable or lack space become unavailable. So do those with lost files, unless the caller
@@ -39,10 +39,8 @@ pub(crate) fn recover(
     let topics = survey.failed.into_iter().next().map_or(Ok(survey.topics), |(_, error)| Err(error));
     // An archive uploads all topics at once.
     let mut untouched = if store.catalog.archive.is_some() { BTreeMap::new() } else { dir.find_untouched()? };
-    if present.len() <= MANAGED_AT_ONCE_MAX {
-        untouched.retain(|one, _| {
-            !repairs_losses && dir.config_of(&one.topic).is_ok_and(|config| !is_managed(&config, false))
-        });
+    if repairs_losses && present.len() <= REPAIRED_AT_ONCE_MAX {
+        untouched.clear();
     }
 
     let mut dormant = BTreeMap::new();

@@ -6,6 +6,9 @@ use kseg_log::internal::store::StoreLog;
 
 use crate::sync::{AtomicU64, OnceLock, Ordering};
 
+/// The threshold before the first check, which spares a run without appends the query.
+const UNMEASURED: u64 = u64::MAX;
+
 /// An alarm that rings once when half of the free disk space has been used, or when appends wait for compaction.
 #[derive(Default)]
 pub(crate) struct SpaceAlarm {
@@ -15,9 +18,10 @@ pub(crate) struct SpaceAlarm {
 }
 
 impl SpaceAlarm {
-    /// Sets the action, which must not block. The alarm stays off without one.
+    /// Sets the action, which must not block. The alarm stays off without one, and starts with the next check.
     pub(crate) fn connect(&self, ring: impl Fn() + Send + Sync + 'static) {
         self.ring.get_or_init(|| Box::new(ring));
+        self.threshold.store(UNMEASURED, Ordering::Relaxed);
     }
 
     /// Turns the alarm on. `free` returns the free bytes, if they are known.
@@ -35,7 +39,12 @@ impl SpaceAlarm {
             return;
         }
 
-        let is_low = log.backend().names().available_space(log.dir()).is_some_and(|free| free < threshold);
+        let free = log.backend().names().available_space(log.dir());
+        if threshold == UNMEASURED {
+            self.set(|| free);
+        }
+
+        let is_low = threshold != UNMEASURED && free.is_some_and(|free| free < threshold);
         if (is_low || log.awaits_compaction()) && self.threshold.swap(0, Ordering::Relaxed) > 0 {
             ring();
         }

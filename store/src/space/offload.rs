@@ -56,7 +56,8 @@ impl Offload {
         id: Uuid,
         archive: Option<&Arc<dyn Remote>>,
     ) -> Result<Option<Arc<Offload>>> {
-        let mut offloaded = Offloaded::read(log.backend(), log.dir())?;
+        let mut offloaded =
+            if log.load_report().is_offloaded { Offloaded::read(log.backend(), log.dir())? } else { None };
         if offloaded.take_if(|offloaded| offloaded.start >= log.log_start_offset()).is_some() {
             // Ordinary retention may now raise the log start, which must not look like offloading.
             let (names, file) = (log.backend().names(), log.dir().join(Offloaded::FILE_NAME));

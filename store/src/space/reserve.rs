@@ -202,10 +202,11 @@ impl Reserve {
     }
 
     /// Restricts the reserve to threads with a [`Permit`], and completes it if there is space.
-    pub(crate) fn start(&self, partitions: usize) {
+    pub(crate) fn start(&self, partitions: usize, may_be_copy: bool) {
         self.spares.lock().serving = true;
         // The blocks of a spare in a container's image are not in the writable layer.
-        if !self.seems_allocated() || self.own_backend().names().copies_on_change(&self.dir) {
+        if (may_be_copy && !self.seems_allocated()) || self.own_backend().names().copies_on_change(&self.dir)
+        {
             self.restore_blocks();
         }
         if let Err(error) = self.resize(partitions) {

@@ -1,9 +1,8 @@
 //! Topics that have not changed since a clean shutdown. The catalog opens them when they are first used.
 //!
-//! A store with more than 8 partitions that was closed cleanly trusts its manifest, and checks a topic's files on first use. A visit to each
+//! A store with several partitions that was closed cleanly trusts its manifest, and checks a topic's files on first use. A visit to each
 //! folder would make every open pay for all topics. Only the first partition is opened with its topic; see [`slot`](super::slot).
 //!
-//! Up to 64 partitions, the store's open also opens the topics with retention or compaction.
 //! `Topic::partitions`, `topic_async`, a change of settings, a backup, retention and compaction open all partitions of a topic.
 //!
 //! The call that opens a partition returns any error in its files. If that is the first partition, or one that the store's open has
@@ -19,9 +18,8 @@ use kseg_log::internal::store::{ClosedLog, StoreLog};
 use crate::topics::catalog::{Catalog, Topics};
 use crate::{Error, ErrorKind, Result};
 
-/// The size of a store, in partitions, up to which the topics with retention or compaction are opened at once. A program that
-/// ends before the first maintenance run then still applies their limits. An open that accepts losses opens all topics of such a store.
-pub(crate) const MANAGED_AT_ONCE_MAX: usize = 64;
+/// The size of a store, in partitions, up to which an open that accepts losses opens all topics.
+pub(crate) const REPAIRED_AT_ONCE_MAX: usize = 64;
 
 /// The partitions that need not be opened yet, with their state at the last clean shutdown.
 pub(crate) type Untouched = BTreeMap<TopicPartition, ClosedLog>;

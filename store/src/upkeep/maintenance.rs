@@ -40,7 +40,7 @@ use super::repair::{Repairs, repair_known};
 use crate::space::reserve::Permit;
 use crate::sync::{AtomicBool, Instant, Mutex, Ordering};
 use crate::topics::catalog::Catalog;
-use crate::topics::dormant::MANAGED_AT_ONCE_MAX;
+
 use crate::topics::positions::{self, Positions};
 use crate::topics::retention::{SEGMENTS_PER_LIMIT, is_managed, retention_limits};
 use crate::upkeep::deletion;
@@ -171,7 +171,6 @@ impl Maintenance {
             let (Some(this), Some(scheduler)) = (this.upgrade(), scheduler.upgrade()) else { return };
             scheduler.schedule("maintenance", 0, Box::new(move || _ = this.run_scheduled()));
         });
-        self.catalog.alarm.set(|| self.catalog.available_space());
     }
 
     /// Does a run for the scheduler. Returns the time of its compaction, or `None` if maintenance has ended.
@@ -230,10 +229,7 @@ impl Maintenance {
     /// Returns whether the appends to a topic that will be dormant after the next open may have left records to remove.
     fn leaves_work(&self) -> bool {
         let catalog = &self.catalog;
-        if catalog.partition_count() <= MANAGED_AT_ONCE_MAX
-            || catalog.archive.is_some()
-            || catalog.dir.offline().is_some()
-        {
+        if catalog.partition_count() <= 1 || catalog.archive.is_some() || catalog.dir.offline().is_some() {
             return false;
         }
 

@@ -35,7 +35,12 @@ impl Positions {
     /// Reads the positions when the store opens, and returns warnings. If they are unreadable, later calls return the error.
     pub(crate) fn load(&self, catalog: &Catalog, start_of: StartOf<'_>) -> Result<Vec<String>> {
         let queue = catalog.get(TOPIC).map(|topic| first_queue(&topic)).transpose()?;
-        let snapshot = match Snapshot::read(&*catalog.backend, catalog.dir.path()) {
+        let has_none = catalog.dir.was_undisturbed() && queue.is_none() && catalog.failure(TOPIC).is_none();
+        let snapshot = match if has_none {
+            Ok(None)
+        } else {
+            Snapshot::read(&*catalog.backend, catalog.dir.path())
+        } {
             Err(error)
                 if error.kind() != ErrorKind::ProcessLimit && self.is_intact(catalog, queue.as_ref())? =>
             {

@@ -66,12 +66,7 @@ fn count(topics: u32, partitions: u32) -> Counts {
 #[test]
 fn the_calls_of_a_short_program_do_not_grow_with_the_topics() {
     let expected = [
-        ("open", 45, 0),
-        ("first append", 31, 1),
-        ("close", 21, 1),
-        ("first read", 31, 0),
-        ("close without a change", 7, 0),
-        ("new topic", 42, 9),
+        ("open", 22, 0), ("first append", 15, 1), ("close", 18, 1), ("first read", 11, 0), ("close without a change", 5, 0), ("new topic", 35, 7),
     ];
 
     assert_eq!(count(70, 1), expected);
@@ -87,7 +82,7 @@ fn the_calls_of_a_short_program_do_not_grow_with_the_partitions() {
 fn an_unused_topic_of_a_small_store_costs_no_sync() {
     let syncs = |topics| Vec::from_iter(count(topics, 1).into_iter().map(|(.., syncs)| syncs));
 
-    assert_eq!([syncs(10), syncs(60)], [[0, 1, 1, 0, 0, 9]; 2]);
+    assert_eq!([syncs(10), syncs(60)], [[0, 1, 1, 0, 0, 7]; 2]);
 }
 
 #[test]
@@ -109,7 +104,7 @@ fn an_open_does_not_read_the_records_of_earlier_short_runs() {
 }
 
 #[test]
-fn a_short_run_of_a_log_takes_47_calls_of_the_backend() {
+fn a_short_run_of_a_log_takes_30_calls_of_the_backend() {
     simulation::run(0, || {
         let disk = Arc::new(Metered::new(Arc::new(PowerLoss::new())));
         let run = || {
@@ -121,6 +116,6 @@ fn a_short_run_of_a_log_takes_47_calls_of_the_backend() {
         run();
 
         let cost = Cost::measure(&disk, run);
-        assert_eq!((cost.get(Calls), cost.get(Syncs)), (47, 2));
+        assert_eq!((cost.get(Calls), cost.get(Syncs)), (30, 2));
     });
 }

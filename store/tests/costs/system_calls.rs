@@ -113,13 +113,13 @@ fn append_to_log(path: &Path) {
 fn a_short_run_of_a_log_takes_two_syncs() {
     let runs = trace(|folder| {
         let path = folder.join("events-0");
-        append_to_log(&path);
-        append_to_log(&path);
+        // The offset index gets entries.
+        (0..30).for_each(|_| append_to_log(&path));
         (0..3).for_each(|_| counted(|| append_to_log(&path)));
     });
 
     if let Some(runs) = runs {
-        shortest(runs).assert_within(1, 2, 90);
+        shortest(runs).assert_within(1, 2, 50);
     }
 }
 
@@ -136,12 +136,12 @@ fn a_log_that_is_only_read_takes_no_sync() {
     });
 
     if let Some(runs) = runs {
-        shortest(runs).assert_within(1, 0, 75);
+        shortest(runs).assert_within(1, 0, 40);
     }
 }
 
 /// The numbers of topics and of the partitions of each, in stores whose short runs must have the same limits.
-const SHAPES: [(usize, u32); 4] = [(1, 1), (9, 1), (100, 1), (1, 100)];
+const SHAPES: [(usize, u32); 5] = [(1, 1), (8, 1), (9, 1), (100, 1), (1, 100)];
 
 /// Opens a store whose first maintenance check does not fall into a run on a busy machine.
 fn open_store(path: &Path) -> Store {
@@ -184,17 +184,15 @@ fn a_short_run_of_any_store_stays_within_its_budget() {
 
     let Some(mut runs) = runs else { return };
     // A run that takes a second starts its threads.
-    let is_thread_call = |call: &String| {
-        THREAD_CALLS.iter().chain(&["getpid"]).any(|name| call.contains(&format!(" {name}(")))
-    };
+    let is_thread_call = |call: &String| THREAD_CALLS.iter().any(|name| call.contains(&format!(" {name}(")));
     for run in &mut runs {
         run.0.retain(|call| !is_thread_call(call));
     }
 
     let mut runs = runs.into_iter();
     for _ in SHAPES {
-        shortest(runs.by_ref().take(RUNS).collect()).assert_within(1, 2, 270);
-        shortest(runs.by_ref().take(RUNS).collect()).assert_within(1, 0, 230);
+        shortest(runs.by_ref().take(RUNS).collect()).assert_within(1, 2, 120);
+        shortest(runs.by_ref().take(RUNS).collect()).assert_within(1, 0, 80);
     }
 }
 

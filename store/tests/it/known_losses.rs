@@ -204,7 +204,7 @@ fn recovery_starts_no_leader_epoch_at_a_damaged_batch() {
         open(disk.clone()).close().unwrap();
 
         let epochs = disk.names().read(Path::new("/data/events-0/leader-epoch-checkpoint"), u64::MAX);
-        assert_eq!(epochs.unwrap().unwrap(), b"0\n1\n0 0\n");
+        assert_eq!(epochs.unwrap().unwrap(), b"", "an empty file stands for epoch 0");
     });
 }
 

@@ -8,9 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_format::checkpoint::checkpoint_files::{
-    CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS,
-};
+use kseg_format::checkpoint::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, StdBackend};
 use kseg_log::append::WriterOptions;
@@ -198,11 +196,10 @@ fn checkpoints_and_settings_above_their_limits_are_not_written() {
 }
 
 /// The files that an open reads whole, with their limits.
-const FILES: [(&str, usize); 11] = [
+const FILES: [(&str, usize); 10] = [
     (RECOVERY_POINTS, 64 * MIB),
     (LOG_STARTS, 64 * MIB),
     (HIGH_WATERMARKS, 64 * MIB),
-    (CLEANER_OFFSETS, 64 * MIB),
     ("t-0/leader-epoch-checkpoint", 64 * MIB),
     ("kseg-topics.json", 64 * MIB),
     ("kseg-topics.changes", 64 * MIB),
@@ -228,6 +225,8 @@ fn a_file_above_its_limit_fails_an_open_and_loses_nothing() {
             for (name, limit) in some(4, FILES) {
                 let dir = dir.join(name.replace('/', "-") + ".store");
                 small_store(&dir);
+                // An open reads the checkpoints only if the store is not as its close has left it.
+                fs::write(dir.join("kseg-topics.changes"), "").unwrap();
                 let (path, original) = (dir.join(name), fs::read(dir.join(name)));
                 File::create(&path).unwrap().set_len(limit as u64 + 1).unwrap();
 

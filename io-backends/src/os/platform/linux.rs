@@ -1,17 +1,20 @@
 //! System calls and feature probes for Linux.
 
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::num::NonZeroU32;
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{
-    Access, Advice as OsAdvice, AtFlags, CWD, FallocateFlags, FileType, Mode, OFlags, SeekFrom, StatFs,
-    StatVfs, StatxFlags, StatxTimestamp,
+    Access, Advice as OsAdvice, AtFlags, CWD, FallocateFlags, FileType, Mode, OFlags, RawDir, SeekFrom,
+    StatFs, StatVfs, StatxFlags, StatxTimestamp,
 };
 use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
@@ -64,6 +67,27 @@ pub(crate) fn attributes(at: &Located<'_>, link: Link) -> io::Result<Attributes>
         changed: (stat.stx_ctime.tv_sec, stat.stx_ctime.tv_nsec),
         created: if has_birth_time { system_time(stat.stx_btime) } else { None },
     })
+}
+
+/// Returns the names and types in a directory that has not been read yet, without `.` and `..`.
+pub(crate) fn list(dir: &File) -> io::Result<Vec<(OsString, FileType)>> {
+    // One call returns about 25,000 entries. Only the pages that it fills take memory.
+    let mut buffer = Vec::with_capacity(1 << 20);
+    let mut reader = RawDir::new(dir, buffer.spare_capacity_mut());
+
+    let mut entries = Vec::new();
+    while let Some(entry) = reader.next() {
+        let entry = match entry {
+            // The directory has been removed.
+            Err(Errno::NOENT) => break,
+            Err(Errno::INTR) => continue,
+            entry => entry?,
+        };
+        if ![c".", c".."].contains(&entry.file_name()) {
+            entries.push((OsStr::from_bytes(entry.file_name().to_bytes()).to_owned(), entry.file_type()));
+        }
+    }
+    Ok(entries)
 }
 
 fn system_time(time: StatxTimestamp) -> Option<SystemTime> {
@@ -367,7 +391,9 @@ pub(crate) fn access_acl(path: &Path) -> io::Result<Option<Vec<u8>>> {
 /// Source: Linux, `ext4_has_free_clusters`, which requires the host's root or a capability in the initial user namespace.
 pub(crate) fn is_host_root() -> bool {
     // The host's root owns `/proc`. A user namespace shows it as 0 only if its own root is that user.
-    rustix::process::geteuid().is_root() && rustix::fs::stat("/proc").is_ok_and(|proc| proc.st_uid == 0)
+    static OWNS_PROC: LazyLock<bool> =
+        LazyLock::new(|| rustix::fs::stat("/proc").is_ok_and(|proc| proc.st_uid == 0));
+    rustix::process::geteuid().is_root() && *OWNS_PROC
 }
 
 fn file_system_from(stat: Result<StatFs, Errno>) -> FileSystem {

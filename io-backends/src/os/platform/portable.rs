@@ -2,20 +2,21 @@
 //!
 //! Hints are ignored. Other missing calls report that they are unsupported, and their callers fall back.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FlockOperation, fcntl_lock, flock};
+use rustix::fs::{Dir, FileType, FlockOperation, fcntl_lock, flock};
 use rustix::io::Errno;
 
 use crate::align::Align;
 use crate::op::{Advice, Reserve, Through};
 use crate::os::activity::count_sync_call;
 use crate::os::file_system::FileSystem;
-use crate::os::located::{Attributes, Link, Located};
+use crate::os::located::{Attributes, Link, Located, name_of};
 use crate::os::lock::LockMode;
 use crate::os::probe::Unavailable;
 
@@ -178,6 +179,17 @@ pub(crate) fn attributes(at: &Located<'_>, link: Link) -> io::Result<Attributes>
 
 pub(crate) fn space_at(at: &Located<'_>) -> io::Result<rustix::fs::StatVfs> {
     Ok(rustix::fs::statvfs(at.path)?)
+}
+
+pub(crate) fn list(dir: &File) -> io::Result<Vec<(OsString, FileType)>> {
+    let mut entries = Vec::new();
+    for entry in Dir::read_from(dir)? {
+        let entry = entry?;
+        if ![c".", c".."].contains(&entry.file_name()) {
+            entries.push((name_of(&entry).to_owned(), entry.file_type()));
+        }
+    }
+    Ok(entries)
 }
 
 pub(crate) fn path_to(at: &Located<'_>) -> PathBuf {

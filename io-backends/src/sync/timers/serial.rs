@@ -8,6 +8,7 @@ use std::{fmt, io};
 
 use super::{State, Timers, due_after};
 use crate::sync::env::{self, Instant, JoinHandle, Mutex, Thread};
+use crate::sync::fork::fork_depth;
 use crate::sync::real;
 
 /// The longest sleep of a thread without jobs.
@@ -35,7 +36,7 @@ struct Queue {
     timers: State,
     is_closed: bool,
     runner: Runner,
-    /// The process that has tried to start the thread.
+    /// The fork depth of the process that has tried to start the thread.
     process: Option<u32>,
 }
 
@@ -101,7 +102,7 @@ impl Shared {
 
     /// Starts the thread unless it is running. If that fails, runs the jobs that are due.
     fn wake(self: &Arc<Self>) {
-        self.queue.lock().process = Some(std::process::id());
+        self.queue.lock().process = Some(fork_depth());
         let mut handle = self.handle.lock();
         if handle.is_some() || self.queue.lock().is_closed {
             return;
@@ -161,7 +162,7 @@ impl Drop for SerialTimers {
         drop(queue);
 
         // A forked child can drop a store that its parent closed. The handle may name another thread by now.
-        if process.is_some_and(|process| process != std::process::id()) {
+        if process.is_some_and(|process| process != fork_depth()) {
             return std::mem::forget(Arc::clone(&self.0));
         }
 

@@ -40,7 +40,10 @@ impl DirInner {
     pub(crate) fn record_close(&self, is_journal_spent: bool, broker_epoch: Option<i64>) -> Result<bool> {
         let manifest = &self.shared.store.manifest;
         let mark = if is_journal_spent { self.store.journal.last_mark()? } else { None };
-        let topics_modified = Some(modified_ns(self.options.backend.names().stat(&self.path.join(TOPICS))?));
+        let topics_modified = Some(match manifest.has_only_extended() {
+            true => self.store.modified[1],
+            false => modified_ns(self.options.backend.names().stat(&self.path.join(TOPICS))?),
+        });
 
         manifest.record([Change::Identity(self.store.identity)]);
         self.track_health(

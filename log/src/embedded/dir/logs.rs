@@ -3,16 +3,19 @@
 use std::sync::Arc;
 
 use kseg_format::TopicPartition;
+use kseg_io_backends::Entry;
 
 use super::left_over::set_aside;
 use crate::error::{Error, Result};
 use crate::files::manifest::PartitionClaim;
-use crate::inspect::read_only::left_over::left_over_in;
+use crate::files::segment_names::list_folder;
+use crate::inspect::read_only::left_over::take_left_over_paths;
 use crate::inspect::read_only::losses::{check_last_batch, first_epoch_start};
 use crate::inspect::read_only::snapshot::copied::if_final;
 use crate::inspect::read_only::snapshot::log_start;
 use crate::kafka::dir::DirInner;
 use crate::kafka::dir_shared::policy::{RecoveryMode, space_for_repair};
+use crate::kafka::partition::Inner;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::open::OpenOptions;
 use crate::sync::Ordering;
@@ -25,19 +28,13 @@ impl DirInner {
         claim: Option<&PartitionClaim>,
         mut options: OpenOptions,
         mut mode: RecoveryMode,
+        mut listed: Option<Vec<Entry>>,
     ) -> Result<Arc<Log>> {
         let folder = self.folder(partition);
         let backend = &*self.options.backend;
         let was_closed = self.clean && self.store.was_current;
         if was_closed {
-            self.set_aside_left_over(partition, claim, &options)?;
-        }
-
-        let mut is_suspect = false;
-        match check_last_batch(backend, &folder, claim) {
-            // Recovery can leave the batch in place. Otherwise, `recheck_claim` reports it.
-            Err(Error::Metadata { .. }) if self.lacks_room_for_repair(claim, mode) => is_suspect = true,
-            checked => checked?,
+            self.set_aside_left_over(partition, claim, &options, &mut listed)?;
         }
 
         if let Some(claim) = claim {
@@ -54,8 +51,8 @@ impl DirInner {
             self.check_unclaimed_start(partition, claim, log_start_offset)?;
         }
 
-        let log = self.open_at(&folder, options, mode)?;
-        self.recheck_claim(&log, claim, is_suspect).inspect_err(|_| log.abandon())?;
+        let log = self.open_at(&folder, options, mode, listed)?;
+        self.recheck_claim(&log, claim).inspect_err(|_| log.abandon())?;
         let log = Arc::new(log);
         self.adopt_log(&log, claim, mode.on_gap)?;
         self.store.journal.admit_kept(&log.inner);
@@ -72,13 +69,17 @@ impl DirInner {
         partition: &TopicPartition,
         claim: Option<&PartitionClaim>,
         options: &OpenOptions,
+        listed: &mut Option<Vec<Entry>>,
     ) -> Result<()> {
         let is_unresolved =
             self.shared.store.manifest.read(|manifest| manifest.unresolved.contains_key(partition));
         let claim = claim.and_then(|claim| if_final(claim, options.log_start_offset, options.recovery_point));
         if claim.is_some() && !is_unresolved && !self.store.compared.lock().contains(partition) {
             let backend = &*self.options.backend;
-            let saved = set_aside(backend, &left_over_in(backend, &self.folder(partition), claim)?)?;
+            let folder = self.folder(partition);
+            let entries = listed.take().map_or_else(|| list_folder(backend, &folder), Ok)?;
+            let entries = listed.insert(entries);
+            let saved = set_aside(backend, &take_left_over_paths(backend, &folder, claim, entries)?)?;
             self.report_left_over(&saved);
         }
 
@@ -86,23 +87,15 @@ impl DirInner {
         Ok(())
     }
 
-    /// Returns whether the directory is a store's, and a copy of the last claimed segment does not fit.
-    fn lacks_room_for_repair(&self, claim: Option<&PartitionClaim>, mode: RecoveryMode) -> bool {
-        let last = claim.and_then(|claim| claim.segments.as_ref()?.last());
-        let free = self.options.backend.names().available_space(&self.path);
-        mode.repairer.is_some()
-            && last.zip(free).is_some_and(|(last, free)| free < space_for_repair(last.size))
-    }
-
     /// Fails if the files have stopped meeting their `claim` between its check and the opening of `log`.
-    fn recheck_claim(&self, log: &Log, claim: Option<&PartitionClaim>, is_suspect: bool) -> Result<()> {
+    fn recheck_claim(&self, log: &Log, claim: Option<&PartitionClaim>) -> Result<()> {
         let report = log.load_report();
         let last = claim.and_then(|claim| claim.segments.as_ref()?.last());
         let is_known = last.is_some_and(|last| {
             report.damaged_segments.contains(&last.offsets.start)
                 && log.inner.segments().get(last.offsets.end).is_some()
         });
-        if (is_suspect || report.left_at.is_some()) && !is_known {
+        if (report.has_suspect_end || report.left_at.is_some()) && !is_known {
             check_last_batch(&*self.options.backend, log.dir(), claim)?;
         }
 
@@ -115,8 +108,27 @@ impl DirInner {
                 .is_none_or(|segment| report.cuts.is_empty() && segment.size() < claim.size)
         });
         if report.set_aside.is_empty() && lacks_data {
-            self.check_claim(log.partition())?;
+            self.check_claim(log.partition(), &mut None)?;
         }
         Ok(())
+    }
+}
+
+impl Inner {
+    /// See [`hooks::check_last_batch`](crate::embedded::hooks::check_last_batch).
+    pub(crate) fn check_last_batch(&self, mode: RecoveryMode) -> Result<bool> {
+        let Some(dir) = &self.shared else { return Ok(false) };
+        let claim = dir.store.manifest.read(|manifest| manifest.partitions.get(&self.partition).cloned());
+        let lacks_room = || {
+            let last = claim.as_ref().and_then(|claim| claim.segments.as_ref()?.last());
+            let free = self.backend.names().available_space(&self.dir);
+            last.zip(free).is_some_and(|(last, free)| free < space_for_repair(last.size))
+        };
+
+        match check_last_batch(&*self.backend, &self.dir, claim.as_ref()) {
+            // Recovery can leave the batch in place. Otherwise, `recheck_claim` reports it.
+            Err(Error::Metadata { .. }) if mode.repairer.is_some() && lacks_room() => Ok(true),
+            checked => checked.map(|()| false),
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
 use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::Entry;
 use kseg_io_backends::{Backend, Kind};
 use kseg_journal::Journal;
 use kseg_segment::{FileKind, Suffix, file_name};
@@ -89,7 +90,8 @@ impl DirInner {
         let manifest = &self.shared.store.manifest;
         manifest.reopen()?;
 
-        let old_points = legacy::read_resume_file(names, &self.path)?;
+        let old_points =
+            if self.store.was_undisturbed { None } else { legacy::read_resume_file(names, &self.path)? };
         let has_old_points = old_points.is_some();
         manifest.record(old_points.map(Change::ResumePoints));
         self.shared.store.resume.load(manifest);
@@ -105,7 +107,10 @@ impl DirInner {
 
         let has_sequence = config.change_log.manifest_sequence.is_some();
         let is_intact = self.store.was_undisturbed && self.damaged_checkpoints.is_empty() && has_sequence;
-        if is_intact && manifest.has_only_grown() && self.stores_watermarks() == self.store.wants_watermarks {
+        if is_intact
+            && manifest.has_only_extended()
+            && self.stores_watermarks() == self.store.wants_watermarks
+        {
             return Ok(());
         }
 
@@ -130,8 +135,11 @@ impl DirInner {
     /// Records what another writer, or an interrupted call, may have changed.
     fn renew_claims(&self, config: &ConfigResolver) -> Result<()> {
         let manifest = &self.shared.store.manifest;
-        let mut names: Vec<_> = config.topics.0.keys().cloned().collect();
+        let mut names = Vec::new();
         manifest.read(|manifest| {
+            let is_claimed = |name, topic| matches!(manifest.topics.get(name), Some(TopicClaim::Exact(own)) if own == topic);
+            let unclaimed = config.topics.0.iter().filter(|&(name, topic)| !is_claimed(name, topic));
+            names.extend(unclaimed.map(|(name, _)| name.clone()));
             let unknown = manifest.topics.iter().filter(|(_, claim)| matches!(claim, TopicClaim::Unknown(_)));
             names.extend(unknown.map(|(name, _)| name.clone()));
         });
@@ -243,21 +251,40 @@ impl DirInner {
     }
 
     /// Returns the claim about a partition, or fails if its folder lacks claimed records. Changes no segment.
-    pub(crate) fn check_claim(&self, partition: &TopicPartition) -> Result<Option<PartitionClaim>> {
+    ///
+    /// Forgets the `listed` entries of the folder if it adds one.
+    pub(crate) fn check_claim(
+        &self,
+        partition: &TopicPartition,
+        listed: &mut Option<Vec<Entry>>,
+    ) -> Result<Option<PartitionClaim>> {
         let manifest = &self.shared.store.manifest;
         if !manifest.is_store() {
             return Ok(None);
         }
         let backend = &*self.options.backend;
         let claim = manifest.read(|manifest| manifest.partitions.get(partition).cloned());
-        let id = self.config.lock().required_id(&partition.topic);
+        let id =
+            if self.store.may_have_parked { self.config.lock().required_id(&partition.topic) } else { None };
 
         let end = manifest.read(|manifest| manifest.known_end(partition));
         let is_final =
             self.clean && self.store.was_current && !self.store.compared.lock().contains(partition);
-        for loss in losses::of_partition(backend, &self.path, partition, id, claim.as_ref(), is_final, end)? {
+        let losses = losses::of_partition(
+            backend,
+            &self.path,
+            partition,
+            id,
+            (claim.as_ref(), is_final),
+            end,
+            listed.as_deref(),
+        )?;
+        for loss in losses {
             match (&loss.kind, id) {
-                (LossKind::Pending, Some(id)) => parked::deliver(backend, &self.path, partition, id)?,
+                (LossKind::Pending, Some(id)) => {
+                    *listed = None;
+                    parked::deliver(backend, &self.path, partition, id)?;
+                }
                 _ => {
                     self.mark_unresolved(partition, Offset::ZERO);
                     return Err(loss.into());
@@ -311,7 +338,7 @@ impl DirInner {
             true => Vec::new(),
             false => manifest.partitions_of(topic),
         });
-        claimed.iter().try_for_each(|partition| self.check_claim(partition).map(drop))
+        claimed.iter().try_for_each(|partition| self.check_claim(partition, &mut None).map(drop))
     }
 
     /// Returns whether the manifest lists the segments of a partition as `log` describes them.

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
 use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::internal::DirAnchor;
@@ -17,6 +18,7 @@ use crate::error::Result;
 use crate::files::dir_lock;
 use crate::files::manifest::{Condition, ManifestWriter, Stored};
 use crate::inspect::read_only::remains::Inspector;
+use crate::inspect::read_only::snapshot::KeptFiles;
 use crate::inspect::read_only::snapshot::{DirSnapshot, DirState};
 use crate::kafka::config::has_broker_files;
 use crate::kafka::dir::checkpoints::CheckpointedOffsets;
@@ -25,6 +27,7 @@ use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::settings::DirSettings;
+use crate::own_files::PENDING_PREFIX;
 use crate::own_files::{BACKUP_STAGING, MANIFEST, STATE, STORE_ID, TOPICS};
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::removals::Removals;
@@ -62,12 +65,15 @@ impl LogDir {
         let mut opening = Opening::new(Mode::Store, &mut options);
         opening.recovery.repairer = Some(repairer);
         let seized = Seized::new(path, options, dir_lock::lock).ok()?;
-        if !seized.snapshot.is_undisturbed() || seized.snapshot.has_file(BACKUP_STAGING) {
+        let LogDirOptions { backend, journal_bytes, .. } = &seized.options;
+        let journal_bytes = SharedJournal::resumed_size_max(*journal_bytes);
+        let (snapshot, kept) = DirSnapshot::read_closed(backend, path, journal_bytes)?;
+        if snapshot.has_file(BACKUP_STAGING) {
             return None;
         }
 
-        on_lock(seized.snapshot.entries().ok()?);
-        let locked = seized.prepare(opening).ok()?;
+        on_lock(snapshot.entries().ok()?);
+        let locked = seized.prepare(snapshot, Some(kept), opening).ok()?;
         let has_own_defaults = locked.config().lock().saved.defaults.contains_key("retention.ms");
         has_own_defaults.then(|| locked.begin_with(None))
     }
@@ -106,6 +112,8 @@ fn has_standalone_log(backend: &dyn Backend, path: &Path) -> Result<bool> {
 /// The contents of the store's files in a directory that is being opened.
 pub(crate) struct StoreFiles {
     snapshot: DirSnapshot,
+    /// Set if the snapshot has no checkpoints.
+    kept: Option<KeptFiles>,
     wants_watermarks: bool,
     trusts_folders: bool,
 }
@@ -115,6 +123,7 @@ impl StoreFiles {
         backend: &dyn Backend,
         path: &Path,
         mut snapshot: DirSnapshot,
+        kept: Option<KeptFiles>,
         opening: Opening,
     ) -> Result<Self> {
         if snapshot.stored.manifest.is_store || (opening.keeps_manifest && !has_broker_files(backend, path)?)
@@ -128,6 +137,7 @@ impl StoreFiles {
                 && (opening.starts_watermarks || snapshot.has_file(HIGH_WATERMARKS)),
             trusts_folders: is_only_copy && snapshot.is_undisturbed(),
             snapshot,
+            kept,
         })
     }
 
@@ -145,6 +155,11 @@ impl StoreFiles {
             if is_final && claim.segments.is_some() && !manifest.unresolved.contains_key(partition) {
                 let point = offsets.recovery_points.entry(partition.clone()).or_default();
                 *point = claim.offsets.end.max(*point);
+            }
+            let first =
+                claim.segments.iter().flatten().next().map_or(Offset::ZERO, |first| first.offsets.start);
+            if self.kept.is_some() && claim.offsets.start > first {
+                offsets.log_starts.insert(partition.clone(), claim.offsets.start);
             }
             if lacks_watermarks {
                 offsets.high_watermarks.insert(partition.clone(), claim.offsets.end);
@@ -167,17 +182,21 @@ impl StoreFiles {
         settings: DirSettings,
         errors: &BackgroundErrors,
     ) -> (DirStore, Arc<DirShared>) {
-        let StoreFiles { snapshot, wants_watermarks, trusts_folders } = self;
+        let StoreFiles { snapshot, kept, wants_watermarks, trusts_folders } = self;
         let was_current = snapshot.stored.condition == Condition::Current;
         let had_damaged_manifest = snapshot.manifest_damage().is_some();
         let had_altered_topics = snapshot.has_altered_topics();
         let had_journal = kseg_journal::internal::FILE_NAMES.iter().any(|name| snapshot.has_file(name));
         let was_live_copy = snapshot.state() == DirState::CopyOfOpen;
-        let identity = snapshot.identity();
+        let (identity, modified) = (snapshot.identity(), snapshot.modified_ns());
+        let is_parked = |entry: &Entry| entry.name.as_encoded_bytes().starts_with(PENDING_PREFIX.as_bytes());
+        let may_have_parked = kept.is_none() || snapshot.entries().unwrap_or_default().iter().any(is_parked);
+        let (manifest_file, kept_journal) = kept.map(|kept| (kept.manifest, kept.journal)).unzip();
         let was_undisturbed = snapshot.is_undisturbed();
         let DirSnapshot { has_spent_journal, may_have_had_journal, .. } = snapshot;
         let is_closed = snapshot.is_closed();
-        let manifest = ManifestWriter::new(options.backend.clone(), path, snapshot.into_stored(), is_closed);
+        let manifest = ManifestWriter::new(options.backend.clone(), path, snapshot.into_stored(), is_closed)
+            .with_file(manifest_file);
         let manifest = Arc::new(if settings.mode == Mode::Unreplicated {
             manifest.with_spare_space()
         } else {
@@ -194,7 +213,13 @@ impl StoreFiles {
             shared.clone(),
             errors.clone(),
         );
+        if let Some(kept) = kept_journal {
+            journal.continue_with(kept);
+        }
+
         let store = DirStore {
+            may_have_parked,
+            modified,
             had_damaged_manifest,
             had_altered_topics,
             had_journal,

@@ -222,7 +222,7 @@ impl DirInner {
             // The frames could undo the changes of a visitor.
             let mark = self.shared.store.manifest.read(|manifest| manifest.journal);
             let mark = if self.store.was_current { mark } else { None };
-            self.store.journal.resume_or_remove(mark, self.options.journal_bytes.unwrap_or(0))?;
+            self.store.journal.resume_or_remove(mark, self.options.journal_bytes)?;
             return Ok(Vec::new());
         }
         if !kseg_journal::exists(backend, &self.path)? && self.journal_loss()?.is_none() {

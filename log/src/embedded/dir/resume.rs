@@ -20,11 +20,13 @@ use std::sync::Arc;
 use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{TopicPartition, crc32c_append};
 use kseg_io_backends::internal::{JobClass, as_deferred};
+use kseg_segment::{FileKind, Suffix, file_name};
 
 use crate::embedded::dir_shared::resume::{ClosedLog, Due, Entry, Key, Table, record};
 use crate::embedded::partition::resume::UnsyncedPoint;
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
+use crate::files::manifest::modified_ns;
 use crate::files::offloaded::Offloaded;
 use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::partition::Log;
@@ -37,8 +39,8 @@ const PARTS_PER_POINT: u64 = 4096;
 const PARTS_PER_LOG: u64 = 128;
 /// The recovery points are stored after a checkpoint of the journal, if the backlog is this part of the size limit.
 const PARTS_PER_FLUSH: u64 = 16;
-/// The number of partitions up to which all of them are opened at once.
-const EAGER_PARTITIONS: usize = 8;
+/// The number of partitions up to which an open checks the segments of all of them.
+const CHECKED_PARTITIONS: usize = 8;
 /// The number of folders for each thread that lists them.
 const FOLDERS_PER_THREAD: usize = 64;
 const LIST_THREADS: usize = 4;
@@ -105,7 +107,8 @@ impl DirInner {
         let _call = self.serve()?;
         let table = self.shared.store.resume.table.lock().clone();
         let partitions = self.config.lock().partitions();
-        if !self.damaged_checkpoints.is_empty() || partitions.len() <= EAGER_PARTITIONS {
+        let is_small = partitions.len() <= CHECKED_PARTITIONS;
+        if !self.damaged_checkpoints.is_empty() || (is_small && !self.store.trusts_folders) {
             return Ok(BTreeMap::new());
         }
         let found = Mutex::new(BTreeMap::new());
@@ -120,6 +123,7 @@ impl DirInner {
                 && self.has_exact_claim(partition, &log)
                 && !self.logs.lock().contains_key(partition)
                 && (self.store.trusts_folders || self.listing(partition) == Some(listing))
+                && (!is_small || self.has_old_segments(partition))
             {
                 found.lock().insert(partition.clone(), log);
             }
@@ -127,6 +131,18 @@ impl DirInner {
         let found = std::mem::take(&mut *found.lock());
         *self.store.untouched.lock() = found.keys().cloned().collect();
         Ok(found)
+    }
+
+    /// Returns whether the claimed segments of a partition have their sizes, and were last changed before the store's close.
+    fn has_old_segments(&self, partition: &TopicPartition) -> bool {
+        let claimed =
+            self.shared.store.manifest.read(|manifest| manifest.partitions.get(partition)?.segments.clone());
+        claimed.unwrap_or_default().iter().all(|segment| {
+            let path =
+                self.folder(partition).join(file_name(segment.offsets.start, FileKind::Log, Suffix::None));
+            let stat = self.options.backend.names().stat(&path).unwrap_or_default();
+            stat.is_some_and(|stat| stat.len == segment.size) && modified_ns(stat) < self.store.modified[0]
+        })
     }
 
     fn key(&self, partition: &TopicPartition) -> Option<Key> {
@@ -299,9 +315,14 @@ impl DirInner {
     ) -> bool {
         let is_lazy = *self.store.resume_size.lock() > 0
             && self.is_only_copy()
-            && self.config.lock().partitions().len() > EAGER_PARTITIONS;
+            && self.config.lock().partition_count() > 1;
         let describe = |(partition, log): &(TopicPartition, Arc<Log>)| {
-            Some((self.key(partition)?, (self.listing(partition)?, ClosedLog::of(log))))
+            let key = self.key(partition)?;
+            let stored = self.shared.store.resume.table.lock().get(&key).and_then(|entry| entry.closed);
+            // A wrong checksum only makes the next recovery open the log.
+            let unchanged =
+                stored.filter(|(_, stored)| log.inner.is_unchanged() && *stored == ClosedLog::of(log));
+            Some((key, unchanged.or_else(|| Some((self.listing(partition)?, ClosedLog::of(log))))?))
         };
         // A log with foreign files is opened at once, so that each open warns about them.
         let lazy = logs.iter().filter(|(_, log)| is_lazy && log.load_report().unknown.is_empty());

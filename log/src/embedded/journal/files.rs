@@ -1,6 +1,7 @@
 //! Creating, continuing, closing and removing the files of the shared journal.
 
 use std::io::ErrorKind;
+
 use std::sync::{Arc, Weak};
 
 use kseg_io_backends::Verdict;
@@ -11,6 +12,7 @@ use super::claim::Claim;
 use super::stalled::first_error;
 use crate::error::{Error, Result};
 use crate::kafka::partition::Inner;
+use crate::sync::Ordering;
 
 /// The journal takes at most one part in this many of the free disk space.
 const DISK_PARTS: u64 = 8;
@@ -84,6 +86,10 @@ impl SharedJournal {
     /// Returns the journal, creating it if necessary.
     pub(super) fn open(&self) -> Result<Arc<Journal>> {
         if let Some(journal) = self.created() {
+            if self.is_oversized.load(Ordering::Relaxed) {
+                journal.limit_size(self.free_space() / DISK_PARTS);
+                self.is_oversized.store(false, Ordering::Relaxed);
+            }
             return Ok(journal);
         }
         self.free_replayed()?;
@@ -97,14 +103,14 @@ impl SharedJournal {
             return Err(Error::ShutDown { dir: self.dir.clone() });
         };
 
-        let created = self.create(&mut files, self.fit(size_max));
+        let created = self.create(&mut files, size_max.min(self.free_space() / DISK_PARTS));
         let journal = created.inspect_err(|error| self.shared.health.note(error))?;
         Ok(self.start_using(&mut files, journal))
     }
 
-    /// Returns the part of `size_max` that the disk can spare.
-    fn fit(&self, size_max: u64) -> u64 {
-        size_max.min(self.free_space() / DISK_PARTS)
+    /// Returns the size limit for a resumed journal, which a commit lowers to the part that the disk can spare.
+    pub(crate) fn resumed_size_max(size_max: Option<u64>) -> u64 {
+        size_max.filter(|&bytes| bytes > 0).unwrap_or(DISABLED_SIZE_MAX)
     }
 
     fn start_using(&self, files: &mut Files, journal: Journal) -> Arc<Journal> {
@@ -115,8 +121,12 @@ impl SharedJournal {
     }
 
     /// Continues the spent journal of a closed store after `mark`. Removes it if there is no mark, or if it is damaged.
-    pub(crate) fn resume_or_remove(&self, mark: Option<Mark>, size_max: u64) -> Result<()> {
-        let size_max = if size_max == 0 { DISABLED_SIZE_MAX } else { self.fit(size_max) };
+    pub(crate) fn resume_or_remove(&self, mark: Option<Mark>, size_max: Option<u64>) -> Result<()> {
+        if self.created().is_some() {
+            return Ok(());
+        }
+
+        let size_max = Self::resumed_size_max(size_max);
         let resumed = match mark.map(|mark| Journal::resume(self.backend.clone(), &self.dir, mark, size_max))
         {
             // The first write to a file in a container's image copies it.
@@ -124,10 +134,15 @@ impl SharedJournal {
             resumed => resumed.transpose()?.flatten(),
         };
         let Some(journal) = resumed else { return self.remove_files() };
+        self.continue_with(journal);
+        Ok(())
+    }
 
+    /// Starts to use the resumed `journal` of a closed store.
+    pub(crate) fn continue_with(&self, journal: Journal) {
+        self.is_oversized.store(true, Ordering::Relaxed);
         *self.claim.lock() = Claim::Recorded(journal.mark());
         self.start_using(&mut self.files.lock(), journal);
-        Ok(())
     }
 
     /// Returns whether the journal still has frames of earlier runs.

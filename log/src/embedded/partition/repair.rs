@@ -41,6 +41,7 @@ impl<'a> RepairLog<'a> {
     /// Prepares for a change of the folder. Fails if the log is closed, or takes no appends until it is reopened.
     pub fn begin_change(self) -> Result<()> {
         self.0.inner.check_usable()?;
+        self.0.inner.note_dir_change();
         self.0.inner.shared.as_ref().map_or(Ok(()), |dir| dir.begin_changes())
     }
 

@@ -81,6 +81,11 @@ impl StoreDir {
         self.inner.note_identity()
     }
 
+    /// Returns whether the store was closed, and its shared files were as that close had left them.
+    pub fn was_undisturbed(&self) -> bool {
+        self.inner.store.trusts_folders
+    }
+
     /// Sets the memory limit of all tails, and the size limit of their combined batches. Call it before the first commit.
     pub fn limit_tails(&self, memory_bytes: usize, batch_bytes: usize) {
         self.inner.store.journal.tails.set_limits(memory_bytes, batch_bytes);

@@ -118,6 +118,12 @@ impl ManifestWriter {
         }
     }
 
+    /// Makes the writer continue with the `file` that was read, if it is still open.
+    pub(crate) fn with_file(self, file: Option<Arc<dyn RawFile>>) -> Self {
+        self.state.lock().file = file;
+        self
+    }
+
     /// Makes the writer keep [`SPARE_BYTES`] ahead of its frames.
     pub(crate) fn with_spare_space(self) -> Self {
         ManifestWriter { keeps_spare_space: true, ..self }
@@ -138,10 +144,15 @@ impl ManifestWriter {
         self.state.lock().synced.filter(|_| self.is_store)
     }
 
-    /// Returns whether this writer has only extended the claims, and the file has all of them.
-    pub(crate) fn has_only_grown(&self) -> bool {
+    /// Returns whether this writer has only extended the claims, and has written all of them.
+    pub(crate) fn has_only_extended(&self) -> bool {
         let state = self.state.lock();
-        state.has_only_grown && state.len.is_some() && !self.has_lost_file(&state)
+        state.has_only_grown && state.len.is_some()
+    }
+
+    /// Works like [`has_only_extended`](Self::has_only_extended), and checks that the file still has its name.
+    pub(crate) fn has_only_grown(&self) -> bool {
+        self.has_only_extended() && !self.has_lost_file(&self.state.lock())
     }
 
     /// Removes the record of a close without a sync, so that other processes see an open store. This needs no space.

@@ -41,6 +41,7 @@ use super::losses::first_epoch_start;
 use super::scanner::Scanner;
 use crate::error::{Error, Result};
 use crate::files::manifest::PartitionClaim;
+use crate::files::segment_names::list_folder;
 use crate::files::segment_names::parse_padded_name;
 use crate::files::start_file::StartFile;
 use crate::files::state::{LogState, files_of};
@@ -173,18 +174,27 @@ pub fn left_over_in(
     folder: &Path,
     claim: Option<&PartitionClaim>,
 ) -> Result<Vec<PathBuf>> {
-    let mut entries = backend.names().list(folder)?;
+    take_left_over_paths(backend, folder, claim, &mut list_folder(backend, folder)?)
+}
+
+/// Works like [`left_over_in`] for a `folder` with these `entries`, and removes the files from them.
+pub(crate) fn take_left_over_paths(
+    backend: &dyn Backend,
+    folder: &Path,
+    claim: Option<&PartitionClaim>,
+    entries: &mut Vec<Entry>,
+) -> Result<Vec<PathBuf>> {
     let own = match claim {
         Some(claim) if claim.segments.is_some() => None,
-        _ => own_claim(backend, folder, &entries)?,
+        _ => own_claim(backend, folder, entries)?,
     };
 
     let state = |entries: &[Entry]| read_state(backend, folder, entries);
     match (own, claim) {
-        (Some(own), _) => own.take_all(backend, folder, state(&entries)?, &mut entries),
-        (None, Some(claim)) => take_all(backend, folder, claim, state(&entries)?, &mut entries),
+        (Some(own), _) => own.take_all(backend, folder, state(entries)?, entries),
+        (None, Some(claim)) => take_all(backend, folder, claim, state(entries)?, entries),
         (None, None) => {
-            let segments = take_left_over(backend, folder, None, &mut entries)?;
+            let segments = take_left_over(backend, folder, None, entries)?;
             Ok(segments.iter().map(|entry| folder.join(&entry.name)).collect())
         }
     }

@@ -8,6 +8,7 @@ use kseg_format::checkpoint::checkpoint_files::{
     CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS,
 };
 use kseg_format::metadata_files::{CleanShutdown, MetaProperties, PartitionMetadata};
+use kseg_io_backends::Entry;
 use kseg_io_backends::{Backend, IoError};
 
 use super::snapshot::DirSnapshot;
@@ -15,6 +16,7 @@ use crate::error::Result;
 use crate::error::class::is_permission_denied;
 use crate::files::dir_lock::LOCK;
 use crate::files::offset_checkpoint::OffsetCheckpoint;
+use crate::inspect::read_only::left_over::has;
 use crate::kafka::topic_name::{DirKind, parse_dir_name, standalone_partition};
 use crate::own_files::{CONFIG, MANIFEST, ROLLING_CHECKPOINT, STATE, TOPICS};
 
@@ -84,6 +86,23 @@ pub(crate) fn data_dir_of(backend: &dyn Backend, folder: &Path) -> Result<Option
     }
     // A replica's directory has no other file before its first checkpoint.
     Ok(names.is_locked(&parent.join(LOCK)).then(|| parent.to_owned()))
+}
+
+/// Works like [`data_dir_of`] for a `folder` with these `entries`.
+pub(crate) fn data_dir_of_listed(
+    backend: &dyn Backend,
+    folder: &Path,
+    entries: &[Entry],
+) -> Result<Option<PathBuf>, IoError> {
+    // Only a directory that has adopted a standalone log lists it without a topic id, and that leaves one of these files.
+    if has(entries, STATE) && !has(entries, PartitionMetadata::FILE_NAME) {
+        let (names, parent) = (backend.names(), parent_of(folder));
+        let lacks = |name| matches!(names.stat(&parent.join(name)), Ok(None));
+        if [LOCK, MetaProperties::FILE_NAME, RECOVERY_POINTS].into_iter().all(lacks) {
+            return Ok(None);
+        }
+    }
+    data_dir_of(backend, folder)
 }
 
 /// Returns the directory that contains `folder`.

@@ -12,6 +12,7 @@ use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS};
 use kseg_format::checkpoint::parse_epochs;
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_io_backends::Entry;
 use kseg_io_backends::{Backend, Kind};
 use kseg_segment::{FileKind, Suffix, file_name};
 
@@ -32,6 +33,7 @@ use crate::files::manifest::{Manifest, PartitionClaim, SegmentClaim, TopicClaim}
 use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::files::parked;
 use crate::files::partition_metadata::read_topic_id;
+use crate::files::segment_names::list_folder;
 use crate::own_files::{MANIFEST, TOPICS};
 
 /// The advice after every loss.
@@ -134,17 +136,23 @@ pub(super) fn list(
     folder: &Path,
     final_claim: Option<&PartitionClaim>,
 ) -> Result<Option<Layout>> {
-    let mut entries = match backend.names().list(folder) {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            return Ok(None);
-        }
-        entries => entries?,
-    };
+    match list_folder(backend, folder) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        entries => layout_of(backend, folder, final_claim, entries?).map(Some),
+    }
+}
+
+fn layout_of(
+    backend: &dyn Backend,
+    folder: &Path,
+    final_claim: Option<&PartitionClaim>,
+    mut entries: Vec<Entry>,
+) -> Result<Layout> {
     take_left_over(backend, folder, final_claim, &mut entries)?;
 
     let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
     let listing = files.filter_map(|entry| Some((entry.name.into_string().ok()?, entry.len))).collect();
-    Layout::of_listing(backend, folder, listing).map(Some)
+    Layout::of_listing(backend, folder, listing)
 }
 
 /// Returns the entries that `topics` lacks or has changed. A changed retention limit would delete records.
@@ -168,19 +176,20 @@ pub(crate) fn of_topics(root: &Path, manifest: &Manifest, topics: &Topics, is_al
 
 /// Returns the losses of a partition of the topic `id`. Its pending records must reach `known_end`.
 ///
-/// The `claim` `is_final` if a clean shutdown has left it.
+/// The `claim` `is_final` if a clean shutdown has left it. `listed` are the entries of the folder, if they are known.
 pub(crate) fn of_partition(
     backend: &dyn Backend,
     root: &Path,
     partition: &TopicPartition,
     id: Option<Uuid>,
-    claim: Option<&PartitionClaim>,
-    is_final: bool,
+    (claim, is_final): (Option<&PartitionClaim>, bool),
     known_end: Option<Offset>,
+    listed: Option<&[Entry]>,
 ) -> Result<Vec<Loss>> {
     let names = backend.names();
     let folder = root.join(partition.to_string());
-    let mut losses = claim.map_or(Ok(Vec::new()), |claim| of_folder(backend, &folder, claim, is_final))?;
+    let mut losses =
+        claim.map_or(Ok(Vec::new()), |claim| of_folder(backend, &folder, claim, is_final, listed))?;
 
     if let Some(path) = id.map(|id| parked::path(root, id, partition.partition))
         && names.stat(&path)?.is_some()
@@ -202,6 +211,7 @@ pub(crate) fn of_partition(
             &folder,
             &PartitionClaim { offsets: claim.offsets.end..end, segments: None },
             false,
+            listed,
         )?;
     }
     Ok(losses)
@@ -213,11 +223,17 @@ fn of_folder(
     folder: &Path,
     claim: &PartitionClaim,
     is_final: bool,
+    listed: Option<&[Entry]>,
 ) -> Result<Vec<Loss>> {
     if claim.offsets.is_empty() {
         return Ok(Vec::new());
     }
-    let Some(layout) = list(backend, folder, is_final.then_some(claim))? else {
+    let final_claim = is_final.then_some(claim);
+    let layout = match listed {
+        Some(entries) => Some(layout_of(backend, folder, final_claim, entries.to_vec())?),
+        None => list(backend, folder, final_claim)?,
+    };
+    let Some(layout) = layout else {
         let offsets = claim.offsets.clone();
         return Ok(vec![Loss { path: folder.to_owned(), offsets, kind: LossKind::Folder }]);
     };
@@ -439,14 +455,15 @@ impl DirSnapshot {
         self.confirmed(backend, is_unchanged, |snapshot| {
             let manifest = &snapshot.stored.manifest;
             let id = manifest.topics.get(&partition.topic).map(TopicClaim::id);
+            let is_final = snapshot.final_claim(partition).is_some_and(|claim| claim.segments.is_some());
             let mut losses = of_partition(
                 backend,
                 self.root(),
                 partition,
                 id,
-                manifest.partitions.get(partition),
-                snapshot.final_claim(partition).is_some_and(|claim| claim.segments.is_some()),
+                (manifest.partitions.get(partition), is_final),
                 manifest.known_end(partition),
+                None,
             )?;
 
             let folder = self.root().join(partition.to_string());

@@ -25,6 +25,7 @@ use kseg_journal::internal::Ending;
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use self::files::Files;
+pub(crate) use self::files::KeptFiles;
 pub(crate) use self::rules::log_start;
 pub use self::stamp::FolderStamps;
 pub use self::stamp::Stamp;
@@ -32,9 +33,11 @@ use crate::error::Result;
 use crate::files::config::topic_changes::ChangeLog;
 use crate::files::config::topics_file::{Topic, Topics};
 use crate::files::dir_lock;
+use crate::files::manifest::modified_ns;
 use crate::files::manifest::{Condition, CopyManifest, PartitionClaim, Stored, Visitor};
 use crate::kafka::config::{ConfigFiles, is_broker_dir};
 use crate::kafka::topic_name::DirKind;
+use crate::own_files::OLD_RESUME_POINTS;
 use crate::own_files::{STATE, TOPICS};
 use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
@@ -150,6 +153,23 @@ impl DirSnapshot {
         rules::reconcile(files)?.with_left_over(backend)
     }
 
+    /// Works like [`read`](Self::read) for a locked store that [is undisturbed](Self::is_undisturbed), and returns `None` for any other.
+    ///
+    /// The snapshot has no checkpoints, because the claims imply them. The store's journal gets the limit `journal_bytes`.
+    pub(crate) fn read_closed(
+        backend: &Arc<dyn Backend>,
+        root: &Path,
+        journal_bytes: u64,
+    ) -> Option<(DirSnapshot, KeptFiles)> {
+        let (files, kept) = Files::of_closed(backend, root, journal_bytes)?;
+        let snapshot = rules::reconcile(files).ok()?;
+
+        let manifest = &snapshot.stored.manifest;
+        let has_all_claims = manifest.unresolved.is_empty()
+            && manifest.partitions.values().all(|claim| claim.segments.is_some());
+        (has_all_claims && snapshot.is_undisturbed()).then_some((snapshot, kept))
+    }
+
     /// Returns the current state of the same directory, with the same kind of claims.
     pub fn refreshed(&self, backend: &dyn Backend) -> Result<DirSnapshot> {
         let mut files = Files::clone(&self.files);
@@ -263,6 +283,7 @@ impl DirSnapshot {
             && self.has_spent_journal
             && has_usual_files
             && !self.files.has(CleanShutdown::FILE_NAME)
+            && !self.files.has(OLD_RESUME_POINTS)
             && !self.may_be_copied()
     }
 
@@ -277,6 +298,11 @@ impl DirSnapshot {
     /// Returns the identity of the directory.
     pub(crate) fn identity(&self) -> Option<u64> {
         self.files.listing.stamp.identity()
+    }
+
+    /// Returns the modification times of the manifest and of `kseg-topics.json`.
+    pub(crate) fn modified_ns(&self) -> [u64; 2] {
+        [self.files.manifest.stamp, self.files.topics.stamp].map(|stamp| modified_ns(stamp.stat()))
     }
 
     /// Returns whether no writer has opened or closed the directory between this snapshot and a `later` one.

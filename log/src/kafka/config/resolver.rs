@@ -281,6 +281,7 @@ impl ConfigResolver {
     pub(crate) fn for_single_log(
         backend: &dyn Backend,
         folder: &Path,
+        entries: &[kseg_io_backends::Entry],
         root: Option<&Path>,
         partition: &TopicPartition,
         config: &LogConfig,
@@ -292,8 +293,8 @@ impl ConfigResolver {
 
         // A broker's folder has unknown settings, also after it was copied out of its directory.
         let has = |path: PathBuf| backend.names().stat(&path).map(|stat| stat.is_some());
-        let has_id =
-            folder.ends_with(partition.to_string()) && has(folder.join(PartitionMetadata::FILE_NAME))?;
+        let has_id = folder.ends_with(partition.to_string())
+            && entries.iter().any(|entry| entry.name == PartitionMetadata::FILE_NAME);
         let is_managed = is_brokers
             || has_id
             || (root.is_some() && (has(dir.join(TOPICS))? || has(dir.join(CONFIG_FILE))?));

@@ -24,7 +24,7 @@ pub(crate) type Offsets = BTreeMap<TopicPartition, Offset>;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CheckpointedOffsets {
     pub(crate) recovery_points: Offsets,
-    pub(super) log_starts: Offsets,
+    pub(crate) log_starts: Offsets,
     pub(crate) high_watermarks: Offsets,
 }
 
@@ -97,10 +97,16 @@ impl Checkpoints {
             log_starts: files[1].file.parse(snapshot.checkpoint_bytes(LOG_STARTS)?)?,
             high_watermarks: files[2].file.parse(snapshot.checkpoint_bytes(HIGH_WATERMARKS)?)?,
         };
-        for one in &mut files {
+        let mut checkpoints = Checkpoints(files);
+        checkpoints.assume(&offsets);
+        Ok((checkpoints, offsets))
+    }
+
+    /// Notes that the files have at most these `offsets`.
+    pub(super) fn assume(&mut self, offsets: &CheckpointedOffsets) {
+        for one in &mut self.0 {
             one.stored = offsets.advanced(one.name);
         }
-        Ok((Checkpoints(files), offsets))
     }
 
     pub(super) fn damaged(&self) -> Vec<CheckpointError> {
@@ -129,16 +135,18 @@ impl DirInner {
 
     /// Returns whether the stored checkpoints of the open logs are right, except for recovery points that are too low.
     pub(super) fn checkpoints_only_lag(&self) -> bool {
+        let logs = self.open_logs();
         let mut now = CheckpointedOffsets::default();
-        for (partition, log) in self.open_logs() {
-            now.update(partition, &log);
+        for (partition, log) in &logs {
+            now.update(partition.clone(), log);
         }
-
         let starts = now.advanced(LOG_STARTS);
+
         let [points, stored_starts, _] = &self.checkpoints.lock().0;
-        now.recovery_points.iter().all(|(partition, point)| {
-            points.stored.get(partition) <= Some(point)
-                && stored_starts.stored.get(partition) == starts.get(partition)
+        logs.iter().all(|(partition, log)| {
+            let start = stored_starts.stored.get(partition);
+            points.stored.get(partition) <= now.recovery_points.get(partition)
+                && (start == starts.get(partition) || start == Some(&log.log_start_offset()))
         })
     }
 

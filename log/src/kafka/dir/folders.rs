@@ -2,10 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::checkpoint::{EpochEntry, print_epochs};
 use kseg_format::metadata_files::{CleanShutdown, MetaProperties, PartitionMetadata};
-use kseg_format::{LeaderEpoch, Offset, TopicPartition, Uuid};
+use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::{Entry, IoError, Kind, wait_all};
 use tracing::info;
 
@@ -143,12 +141,7 @@ impl DirInner {
         hooks::before_creating_partition(self, Some(id))?;
 
         let folders: Vec<_> = partitions.iter().map(|partition| self.folder(partition)).collect();
-        let mut files = vec![(PartitionMetadata::FILE_NAME, PartitionMetadata::new(id).to_bytes())];
-        if self.is_only_copy() {
-            // The first write would otherwise take two more syncs.
-            let first = EpochEntry { epoch: LeaderEpoch::new(0), start_offset: Offset::ZERO };
-            files.push((LEADER_EPOCHS, print_epochs(&[first])));
-        }
+        let files = vec![(PartitionMetadata::FILE_NAME, PartitionMetadata::new(id).to_bytes())];
         let written = self.write_temporaries(&folders, &files);
 
         // After a failure, a later call takes the folders that exist for durable ones.
@@ -215,7 +208,7 @@ impl DirInner {
     }
 
     fn forget_earlier_log(&self, partition: &TopicPartition) -> Result<()> {
-        hooks::check_partition(self, partition)?;
+        hooks::check_partition(self, partition, &mut None)?;
         self.drop_stale_offsets(partition)?;
         self.save_partition_config(partition, None)?;
         Ok(())

@@ -45,7 +45,7 @@ impl DirInner {
             self.track_health(self.make_folder_at(&folder, id))?;
             let options = OpenOptions { config, ..self.log_options() };
             let mode = self.shared.settings.recovery_mode();
-            let log = Arc::new(self.track_health(self.open_at(&folder, options, mode))?);
+            let log = Arc::new(self.track_health(self.open_at(&folder, options, mode, None))?);
             if start > Offset::ZERO {
                 self.track_health(log.truncate_fully_and_start_at(start, None))?;
             }
@@ -130,7 +130,7 @@ impl DirInner {
         };
         let id = self.topic_id(partition)?;
         self.config.lock().set_folder_id(partition, id);
-        let log = Arc::new(self.open_at(&folder, options, self.shared.settings.recovery_mode())?);
+        let log = Arc::new(self.open_at(&folder, options, self.shared.settings.recovery_mode(), None)?);
         log.update_high_watermark(future.high_watermark());
         self.logs.lock().insert(partition.clone(), log.clone());
         Ok(log)

@@ -156,7 +156,13 @@ impl LogDir {
     }
 
     fn load_one(&self, partition: &TopicPartition, options: &LoadOptions<'_>) -> Result<Loaded> {
-        if (options.is_stray)(partition, self.inner.track_health(self.topic_id(partition))?) {
+        let known = if hooks::knows_folders(&self.inner) {
+            self.inner.config.lock().folder_id(partition)
+        } else {
+            None
+        };
+        let id = if known.is_some() { known } else { self.inner.track_health(self.topic_id(partition))? };
+        if (options.is_stray)(partition, id) {
             self.mark_stray(partition)?;
             return Ok(Loaded::Stray);
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_io_backends::Entry;
 use kseg_io_backends::Verdict;
 use tracing::warn;
 
@@ -13,6 +14,7 @@ use super::folders::check_partition;
 use super::{DirInner, LogDir};
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
+use crate::files::segment_names::list_folder;
 use crate::kafka::config::LogConfig;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
@@ -123,10 +125,19 @@ impl DirInner {
         }
 
         let folder = self.folder(partition);
-        self.opened_once(partition, || match self.options.backend.names().stat(&folder)? {
-            None => hooks::check_partition(self, partition).map(|_| None),
-            Some(_) => self.open_log(partition, None, self.shared.settings.recovery_mode()).map(Some),
+        self.opened_once(partition, || {
+            let listed = self.list_if_clean(&folder);
+            if listed.is_none() && self.options.backend.names().stat(&folder)?.is_none() {
+                return hooks::check_partition(self, partition, &mut None).map(|_| None);
+            }
+            self.sync_folder_names()?;
+            self.load_log(partition, None, self.shared.settings.recovery_mode(), listed).map(Some)
         })
+    }
+
+    /// Lists a `folder` unless its log may need a recovery. The steps that need the entries report an error.
+    fn list_if_clean(&self, folder: &Path) -> Option<Vec<Entry>> {
+        if self.clean { list_folder(&*self.options.backend, folder).ok() } else { None }
     }
 
     pub(crate) fn get_or_create(
@@ -150,7 +161,7 @@ impl DirInner {
                 // A leader can fill the log again, and nothing else is stored about it.
                 if mode.role == Mode::Replica && id.is_none() && config.is_none() {
                     self.make_unsynced_folder(partition)?;
-                    return self.load_log(partition, None, mode).map(Some);
+                    return self.load_log(partition, None, mode, None).map(Some);
                 }
                 self.make_folder(partition, id)?;
             }
@@ -279,7 +290,7 @@ impl DirInner {
         mode: RecoveryMode,
     ) -> Result<Arc<Log>> {
         self.sync_folder_names()?;
-        self.load_log(partition, config, mode)
+        self.load_log(partition, config, mode, self.list_if_clean(&self.folder(partition)))
     }
 
     /// Opens a log whose folder may not have a durable name yet.
@@ -288,12 +299,15 @@ impl DirInner {
         partition: &TopicPartition,
         config: Option<&LogConfig>,
         mode: RecoveryMode,
+        mut listed: Option<Vec<Entry>>,
     ) -> Result<Arc<Log>> {
         if !self.clean {
             kseg_segment::internal::finish_evictions(&*self.options.backend, &self.folder(partition))?;
         }
-        let claim = hooks::check_partition(self, partition)?;
-        self.check_id(partition)?;
+        let claim = hooks::check_partition(self, partition, &mut listed)?;
+        if self.check_id(partition)? {
+            listed = None;
+        }
         if config.is_some() {
             self.save_partition_config(partition, config)?;
         }
@@ -310,7 +324,7 @@ impl DirInner {
             log_start_offset: log_start_offset.unwrap_or(Offset::ZERO),
             ..self.log_options()
         };
-        let log = hooks::open_log(self, partition, claim.as_ref(), options, mode)?;
+        let log = hooks::open_log(self, partition, claim.as_ref(), options, mode, listed)?;
         if let Some(high_watermark) = high_watermark {
             log.advance_high_watermark(high_watermark);
         }
@@ -325,14 +339,14 @@ impl DirInner {
         Ok(log)
     }
 
-    /// Checks the id in `partition.metadata` against the topic's id, and restores the file if it is missing.
+    /// Checks the id in `partition.metadata` against the topic's id, and restores the file if it is missing. Returns whether it did.
     ///
     /// # Errors
     /// [`Error::TopicId`] on a mismatch. [`Error::SmallFile`] if the file is malformed, because the records'
     /// topic is then unknown.
     ///
     /// Source: Kafka `UnifiedLog.initializeTopicId`.
-    fn check_id(&self, partition: &TopicPartition) -> Result<()> {
+    fn check_id(&self, partition: &TopicPartition) -> Result<bool> {
         let found = self.topic_id(partition)?;
         let expected = {
             let mut config = self.config.lock();
@@ -346,9 +360,9 @@ impl DirInner {
             (Some(expected), None) => {
                 let folder = self.folder(partition);
                 warn!(dir = %folder.display(), id = %expected, "partition.metadata was missing and is being restored");
-                self.add_id(&folder, expected)
+                self.add_id(&folder, expected).map(|()| true)
             }
-            _ => Ok(()),
+            _ => Ok(false),
         }
     }
 
@@ -373,9 +387,15 @@ impl DirInner {
         }
     }
 
-    pub(crate) fn open_at(&self, folder: &Path, options: OpenOptions, mode: RecoveryMode) -> Result<Log> {
+    pub(crate) fn open_at(
+        &self,
+        folder: &Path,
+        options: OpenOptions,
+        mode: RecoveryMode,
+        listed: Option<Vec<Entry>>,
+    ) -> Result<Log> {
         let lock = self.lock.lock().clone();
-        Log::open_under(folder, options, mode, lock, Some(self.shared.clone()))
+        Log::open_under(folder, options, mode, lock, Some(self.shared.clone()), listed)
     }
 
     /// Blocks access to a partition that also exists in the data directory `other`.

@@ -61,6 +61,7 @@ use crate::error::{Error, Result};
 use crate::files::dir_lock;
 use crate::inspect::read_only::remains::Inspector;
 use crate::inspect::read_only::snapshot::DirSnapshot;
+use crate::inspect::read_only::snapshot::KeptFiles;
 use crate::kafka::config::ConfigResolver;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
@@ -149,35 +150,40 @@ impl LogDir {
     ) -> Result<LockedDir> {
         options.config.validate()?;
         check_or_create(&*options.backend, path)?;
-        Seized::new(path, options, lock)?.prepare(opening)
+        let seized = Seized::new(path, options, lock)?;
+        let snapshot = DirSnapshot::read(&*seized.options.backend, path)?;
+        seized.prepare(snapshot, None, opening)
     }
 }
 
-/// A directory that is locked, with its shared files.
+/// A directory that is locked.
 pub(crate) struct Seized {
-    options: LogDirOptions,
+    pub(crate) options: LogDirOptions,
     anchor: DirAnchor,
     removals: Arc<Removals>,
     lock: Box<dyn Held>,
-    pub(crate) snapshot: DirSnapshot,
 }
 
 impl Seized {
     /// Changes nothing, except that `lock` may create its file.
     pub(crate) fn new(path: &Path, mut options: LogDirOptions, lock: Lock) -> Result<Seized> {
-        let locked = DirAnchor::lock(&options.backend, path, |names| lock(names, path));
+        let locked = DirAnchor::lock(&options.backend, path, |backend| lock(backend.names(), path));
         let (anchor, lock) = locked.map_err(Error::of_lock)?;
         options.backend = anchor.wrap(options.backend);
         options.scheduler = DiskScheduler::wrap(options.scheduler, &anchor);
         let removals = Removals::new(&options.backend, &options.scheduler, path, &anchor);
         options.backend = removals.relieve(options.backend);
-        let snapshot = DirSnapshot::read(&*options.backend, path)?;
-        Ok(Seized { options, anchor, removals, lock, snapshot })
+        Ok(Seized { options, anchor, removals, lock })
     }
 
-    /// Sets aside what does not belong to the directory, and builds its state.
-    pub(crate) fn prepare(self, opening: Opening) -> Result<LockedDir> {
-        let Seized { options, anchor, removals, lock, mut snapshot } = self;
+    /// Sets aside what does not belong to the directory, and builds its state. A `snapshot` with `kept` files has no checkpoints.
+    pub(crate) fn prepare(
+        self,
+        mut snapshot: DirSnapshot,
+        kept: Option<KeptFiles>,
+        opening: Opening,
+    ) -> Result<LockedDir> {
+        let Seized { options, anchor, removals, lock } = self;
         let path = &snapshot.root().to_owned();
         let names = options.backend.names();
         snapshot.check_not_journaled()?;
@@ -198,10 +204,14 @@ impl Seized {
             kseg_segment::internal::finish_evictions(&*options.backend, path)?;
         }
         let found_deletions = topic_deletion::markers(snapshot.entries()?);
-        let (checkpoints, mut marks) = Checkpoints::of(&snapshot)?;
+        let (mut checkpoints, mut marks) = Checkpoints::of(&snapshot)?;
+        let lacks_checkpoints = kept.is_some();
 
-        let store = hooks::StoreFiles::read(&*options.backend, path, snapshot, opening)?;
+        let store = hooks::StoreFiles::read(&*options.backend, path, snapshot, kept, opening)?;
         store.complete(&mut marks);
+        if lacks_checkpoints {
+            checkpoints.assume(&marks);
+        }
         let known_id = |partition: &TopicPartition| store.known_id(partition);
         let files = store.snapshot().config_files()?;
         let (sources, defaults) = (&options.sources, &options.config);

@@ -150,6 +150,9 @@ impl DirInner {
 
     /// Syncs the files of the closed logs together, and notes each log that fails once.
     fn sync_closed(&self, closed: &mut Closed) {
+        if closed.unsynced.is_empty() {
+            return;
+        }
         let names = self.options.backend.names();
         let synced = wait_all(closed.unsynced.iter().map(|(_, path)| names.start_sync(path, Kind::File)));
 

@@ -19,6 +19,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use kseg_io_backends::internal::JobClass;
+use kseg_io_backends::internal::fork_depth;
 
 use crate::runtime::scheduler::{Scheduler, Task, run_isolated};
 use crate::sync::{Mutex, ThreadId, current};
@@ -30,7 +31,7 @@ pub(super) struct AppendTasks {
     state: Mutex<State>,
     /// Held while a task runs.
     running: Mutex<()>,
-    process: u32,
+    fork_depth: u32,
 }
 
 #[derive(Default)]
@@ -45,11 +46,7 @@ struct State {
 
 impl AppendTasks {
     pub(super) fn new() -> Arc<Self> {
-        Arc::new(AppendTasks {
-            state: Mutex::default(),
-            running: Mutex::default(),
-            process: std::process::id(),
-        })
+        Arc::new(AppendTasks { state: Mutex::default(), running: Mutex::default(), fork_depth: fork_depth() })
     }
 
     pub(super) fn submit(self: &Arc<Self>, scheduler: &Arc<dyn Scheduler>, name: &'static str, task: Task) {
@@ -88,7 +85,7 @@ impl AppendTasks {
 
     /// Returns whether this process is a forked child of the one that opened the log. It has none of the threads.
     pub(super) fn is_inherited(&self) -> bool {
-        self.process != std::process::id()
+        self.fork_depth != fork_depth()
     }
 
     /// Waits for the running task, and runs the others. No task then keeps the log's folder locked.

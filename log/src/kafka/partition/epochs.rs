@@ -5,10 +5,13 @@
 //! batch, and so do a close and a swap of segments. Any other change by an append is written first.
 //!
 //! If that write does not fit on the disk, a recovery or a deletion empties the file instead. An open rebuilds an empty file.
+//!
+//! A log without replicas leaves its file empty while it has only [`FIRST_EPOCH`]. That saves the syncs of a write, and a read in each open.
 
 use std::ops::Range;
 use std::sync::Arc;
 
+use kseg_format::checkpoint::EpochEntry;
 use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::checkpoint::print_epochs;
 use kseg_format::{LeaderEpoch, Offset};
@@ -23,6 +26,10 @@ use crate::sync::Ordering;
 
 /// The free disk space from which a store removes deleted records from its epoch checkpoint.
 const TRIM_SPACE_MIN: u64 = 1 << 20;
+
+/// The only entry of a log that has had no other leader and no deletion.
+pub(crate) const FIRST_EPOCH: EpochEntry =
+    EpochEntry { epoch: LeaderEpoch::new(0), start_offset: Offset::ZERO };
 
 /// # Leader epochs
 impl Log {
@@ -73,11 +80,18 @@ impl Inner {
         let epochs = self.epochs.read();
         let version = self.epochs.version();
         let text = (*stored != Some(version)).then(|| print_epochs(epochs.entries()));
+        let is_implied = self.mode.is_only_copy() && epochs.entries() == [FIRST_EPOCH];
         drop(epochs);
 
         if let Some(text) = text {
             *stored = None;
-            file_limits::CHECKPOINT.replace(self.backend.names(), &self.dir.join(LEADER_EPOCHS), &text)?;
+            if !(is_implied && self.has_empty_epoch_file()?) {
+                file_limits::CHECKPOINT.replace(
+                    self.backend.names(),
+                    &self.dir.join(LEADER_EPOCHS),
+                    &text,
+                )?;
+            }
             *stored = Some(version);
         }
 

@@ -55,8 +55,8 @@ use std::sync::Arc;
 use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::checkpoint::parse_epochs;
 use kseg_format::{Offset, TopicPartition};
-use kseg_io_backends::internal::DirAnchor;
-use kseg_io_backends::{Backend, Entry, Held, Kind, OpenHow, Verdict};
+use kseg_io_backends::internal::{DirAnchor, SlotFile};
+use kseg_io_backends::{Backend, Entry, Held, IoError, Kind, Namespace, OpenHow, Verdict};
 use kseg_segment::FileKind;
 use tracing::info;
 
@@ -65,16 +65,18 @@ use crate::error::{Error, Result, refuse_newer};
 use crate::extensible::Extensible;
 use crate::files::config::folder_settings::FolderSettings;
 use crate::files::dir_lock::{HeldByCaller, LOCK};
+use crate::files::segment_names::list_folder;
 use crate::files::start_file::StartFile;
 use crate::files::state::LogState;
 use crate::inspect::read_only::left_over::has;
-use crate::inspect::read_only::lone::{data_dir_of, named_path, parent_of};
+use crate::inspect::read_only::lone::{data_dir_of_listed, named_path, parent_of};
 use crate::kafka::config::{ConfigResolver, LogConfig};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::leader_epoch::LeaderEpochCache;
 use crate::kafka::partition::background::Deferred;
+use crate::kafka::partition::epochs::FIRST_EPOCH;
 use crate::kafka::partition::fence::Fence;
 use crate::kafka::partition::group_commit::GroupCommit;
 use crate::kafka::partition::lease::Lease;
@@ -101,6 +103,9 @@ use self::identity::{identify, refuse_data_dir};
 pub use self::replacements::finish_folder;
 use self::replacements::{Folder, SegmentFile};
 pub use self::report::LoadReport;
+
+/// The number of logs of a directory that keep the descriptor of their open. A short program uses it at once.
+const LOGS_WITH_FILES: usize = 2;
 
 /// Options for opening a log.
 #[derive(Clone, Debug)]
@@ -232,23 +237,24 @@ impl Log {
                 return Err(Error::InvalidArgument { what: format!("{}: {cause}", dir.display()) });
             }
         };
-        Log::load(dir, options, mode, owner, None, None)
+        Log::load(dir, options, mode, owner, None, None, None)
     }
 
     /// Opens a standalone log whose folder the caller has locked.
     pub(crate) fn open_locked(dir: &Path, options: OpenOptions, mode: RecoveryMode) -> Result<Log> {
-        Log::load(dir, options, mode, Owner::Log, Some(Arc::new(Box::new(HeldByCaller))), None)
+        Log::load(dir, options, mode, Owner::Log, Some(Arc::new(Box::new(HeldByCaller))), None, None)
     }
 
-    /// Opens a log that keeps its data directory's lock until it is closed.
+    /// Opens a log that keeps its data directory's lock until it is closed. `listed` are the entries of its folder, if they are known.
     pub(crate) fn open_under(
         dir: &Path,
         options: OpenOptions,
         mode: RecoveryMode,
         lock: Option<DirLock>,
         shared: Option<Arc<DirShared>>,
+        listed: Option<Vec<Entry>>,
     ) -> Result<Log> {
-        Log::load(dir, options, mode, Owner::DataDir, lock, shared)
+        Log::load(dir, options, mode, Owner::DataDir, lock, shared, listed)
     }
 
     fn load(
@@ -258,22 +264,26 @@ impl Log {
         owner: Owner,
         lock: Option<DirLock>,
         shared: Option<Arc<DirShared>>,
+        listed: Option<Vec<Entry>>,
     ) -> Result<Log> {
         options.config.validate_if_tiered(options.config.remote_storage_enable)?;
         let named = if owner == Owner::DataDir { dir.into() } else { named_path(&*options.backend, dir) };
         let dir = &*named;
         let (partition, kind) = identify(dir, owner, mode.role)?;
 
-        let claim = claim_folder(&*options.backend, dir)?;
-        let FolderAccess { lock, removals, data_dir } = match &shared {
+        let FolderAccess { claim, lock, removals, data_dir, listed } = match &shared {
             Some(shared) => FolderAccess {
+                claim: claim_folder(options.backend.names(), dir, listed.is_some())?,
                 lock,
                 removals: Arc::clone(&shared.removals),
                 data_dir: Some(parent_of(dir).to_owned()),
+                listed,
             },
             None if lock.is_some() => {
+                let claim = claim_folder(options.backend.names(), dir, false)?;
                 let (anchor, _) = DirAnchor::lock(&options.backend, dir, |_| Ok(Box::new(HeldByCaller)))?;
-                FolderAccess { lock, removals: anchor_options(&mut options, &anchor, dir), data_dir: None }
+                let removals = anchor_options(&mut options, &anchor, dir);
+                FolderAccess { claim, lock, removals, data_dir: None, listed }
             }
             None => lock_folder(dir, owner, &mut options).or_else(|locked| {
                 refuse_data_dir(dir, &options.backend.names().list_names(dir).unwrap_or_default())?;
@@ -286,7 +296,7 @@ impl Log {
         if let Some(root) = visited {
             hooks::before_visit(&*options.backend, root, &mut report)?;
         }
-        let mut entries = options.backend.names().list(dir)?;
+        let mut entries = listed.map_or_else(|| list_folder(&*options.backend, dir), Ok)?;
         if owner != Owner::DataDir {
             refuse_data_dir(dir, &entries)?;
         }
@@ -300,7 +310,7 @@ impl Log {
         let (claims_clean, given_start) = (options.clean, options.log_start_offset);
         let durable_end = takeover.as_ref().map_or(Offset::ZERO, |takeover| takeover.durable_end);
         let place = Place { dir, partition: &partition, data_dir: data_dir.as_deref() };
-        let StoredState { checkpoint, is_contiguous, settings } =
+        let StoredState { checkpoint, state_file, is_contiguous, settings } =
             apply_stored(place, owner, durable_end, &mut entries, &mut options, &mut report)?;
 
         let start_file = match has(&entries, own_files::LOG_START) {
@@ -309,7 +319,7 @@ impl Log {
         };
         let is_start_unsynced = !claims_clean && start_file.offset() > Some(given_start);
         options.log_start_offset = options.log_start_offset.max(start_file.offset().unwrap_or(Offset::ZERO));
-        let epochs = read_epochs(&*options.backend, dir).map_err(|error| match error {
+        let epochs = read_epochs(&*options.backend, dir, &entries).map_err(|error| match error {
             Error::InvalidArgument { what } if mode.role.is_only_copy() => {
                 Error::Metadata { path: dir.to_owned(), cause: what }
             }
@@ -321,7 +331,8 @@ impl Log {
         let start =
             LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint, is_contiguous, entries };
         let observer = options.observer.take();
-        let folder = LockedFolder { partition, data_dir, start_file, checkpoint, epochs, claim, lock };
+        let folder =
+            LockedFolder { partition, data_dir, start_file, checkpoint, state_file, epochs, claim, lock };
         let inner = Inner::new(dir, folder, options, mode, shared, removals);
         let resumed_at = inner.load_segments(start, mode, observer, &mut report)?;
 
@@ -376,7 +387,7 @@ impl Log {
         if let Some(takeover) = takeover {
             takeover.finish(&*log.inner.reader_backend, visitor).inspect_err(|_| log.abandon())?;
         }
-        if log.inner.shared.is_some() {
+        if log.inner.shared.as_ref().is_some_and(|dir| dir.health.log_count() >= LOGS_WITH_FILES) {
             log.inner.active()?.suspend();
         }
         log.inner.expire_producers_every(producer_expiration_check_ms);
@@ -386,29 +397,37 @@ impl Log {
     }
 }
 
-/// Creates `dir` if it is missing, and excludes the other logs of this process from it.
-fn claim_folder(backend: &dyn Backend, dir: &Path) -> Result<Box<dyn Held>> {
-    let names = backend.names();
-    match names.stat(dir)? {
-        None => DirAnchor::create(names, dir, || names.create_dir_durably(dir))?,
-        Some(stat) if stat.kind != Kind::Dir => {
-            return Err(Error::NotADirectory { path: dir.to_path_buf(), found: "a file" });
-        }
-        Some(_) => {}
+/// Creates `dir` unless it `is_listed` or exists, and excludes the other logs of this process from it.
+fn claim_folder(names: &dyn Namespace, dir: &Path, is_listed: bool) -> Result<Box<dyn Held>> {
+    if !is_listed && names.stat(dir)?.is_none() {
+        DirAnchor::create(names, dir, || names.create_dir_durably(dir))?;
     }
-    names.claim(dir).map_err(|error| match error.kind() {
-        std::io::ErrorKind::WouldBlock => Error::AlreadyOpen { dir: dir.to_path_buf() },
+    names.claim(dir).map_err(|error| explain_claim(names, dir, error))
+}
+
+fn explain_claim(names: &dyn Namespace, dir: &Path, error: IoError) -> Error {
+    if error.kind() == std::io::ErrorKind::WouldBlock {
+        return Error::AlreadyOpen { dir: dir.to_path_buf() };
+    }
+    match names.stat(dir) {
+        Ok(Some(stat)) if stat.kind != Kind::Dir => {
+            Error::NotADirectory { path: dir.to_path_buf(), found: "a file" }
+        }
         _ => Error::Io(error),
-    })
+    }
 }
 
 /// The means by which a log accesses its folder.
 struct FolderAccess {
+    /// Excludes the other logs of this process.
+    claim: Box<dyn Held>,
     lock: Option<DirLock>,
     /// The queue for its deleted files.
     removals: Arc<Removals>,
     /// The data directory of which the folder is a partition.
     data_dir: Option<PathBuf>,
+    /// The entries, if they were listed under the lock.
+    listed: Option<Vec<Entry>>,
 }
 
 /// Excludes other processes from a log that no directory has opened, and ties `options` to the folder that was locked.
@@ -417,21 +436,38 @@ fn lock_folder(dir: &Path, owner: Owner, options: &mut OpenOptions) -> Result<Fo
     let is_partition = dir.file_name().is_some_and(|name| parse_dir_name(&name.to_string_lossy()).is_ok());
     let mut data_dir = (owner != Owner::Log && is_partition).then(|| parent_of(dir).to_owned());
 
-    let locked = DirAnchor::lock(&options.backend, dir, |names| {
+    if owner != Owner::Log {
+        // Only a standalone log syncs its ancestors later.
+        drop(claim_folder(options.backend.names(), dir, false)?);
+    }
+
+    let backend = Arc::clone(&options.backend);
+    let (mut claim, mut listed) = (None, None);
+    let locked = DirAnchor::lock(&backend, dir, |anchored| {
+        let names = anchored.names();
+        claim = Some(names.claim(dir)?);
+
         // A directory that is opened after the check finds this lock, and leaves the folder alone.
         let own = names.lock_dir(dir)?;
         if data_dir.is_none() {
-            data_dir = data_dir_of(&*options.backend, dir)?;
+            data_dir = data_dir_of_listed(&*backend, dir, listed.insert(list_folder(anchored, dir)?))?;
         }
         if data_dir.is_none() {
             return Ok(own);
         }
 
+        listed = None;
         drop(own);
         names.lock_subdir(dir, LOCK)
     });
-    let (anchor, lock) = locked.map_err(Error::of_lock)?;
-    Ok(FolderAccess { lock: Some(Arc::new(lock)), removals: anchor_options(options, &anchor, dir), data_dir })
+
+    let (anchor, lock) = locked.map_err(|error| match claim {
+        Some(_) => Error::of_lock(error),
+        None => explain_claim(backend.names(), dir, error),
+    })?;
+    let claim = claim.expect("the claim precedes the lock");
+    let removals = anchor_options(options, &anchor, dir);
+    Ok(FolderAccess { claim, lock: Some(Arc::new(lock)), removals, data_dir, listed })
 }
 
 /// Ties `options` to the folder of `anchor`, and returns the queue for its deleted files.
@@ -469,6 +505,8 @@ struct Place<'a> {
 #[derive(Default)]
 struct StoredState {
     checkpoint: Option<LogState>,
+    /// The file of `checkpoint`, if it is open.
+    state_file: Option<SlotFile>,
     /// Whether each sealed segment is known to end where the next one starts.
     is_contiguous: bool,
     /// The settings that the log must save.
@@ -488,8 +526,14 @@ fn apply_stored(
     let mut tiered = options.config.remote_storage_enable;
     let stored = match owner {
         Owner::Log => {
-            let single =
-                ConfigResolver::for_single_log(&*options.backend, dir, data_dir, partition, &options.config)?;
+            let single = ConfigResolver::for_single_log(
+                &*options.backend,
+                dir,
+                entries,
+                data_dir,
+                partition,
+                &options.config,
+            )?;
             options.config = single.config;
             if let Some(root) = data_dir {
                 checkpoint::remove_marker(&*options.backend, root, report)?;
@@ -521,6 +565,7 @@ struct LockedFolder {
     data_dir: Option<PathBuf>,
     start_file: StartFile,
     checkpoint: Option<LogState>,
+    state_file: Option<SlotFile>,
     epochs: LeaderEpochCache,
     claim: Box<dyn Held>,
     lock: Option<DirLock>,
@@ -547,19 +592,23 @@ impl Inner {
         shared: Option<Arc<DirShared>>,
         removals: Arc<Removals>,
     ) -> Arc<Self> {
-        let LockedFolder { partition, data_dir, start_file, checkpoint, epochs, claim, lock } = folder;
+        let LockedFolder { partition, data_dir, start_file, checkpoint, state_file, epochs, claim, lock } =
+            folder;
         let zero =
             Mark { offset: Offset::ZERO, place: Some(LogPosition { segment: Offset::ZERO, position: 0 }) };
         let is_claimed = shared.as_deref().is_some_and(|dir| hooks::claims_segments(dir, &partition));
-        let recorder = Recorder::new(checkpoint, start_file, mode, shared.as_deref(), is_claimed);
+
         // A removal uses the lease too, so it must not run inside a call of the lease.
         let lease = Lease::new(removals.plain_backend(), dir);
+        let backend = removals.relieve(lease.backend());
+        let state_file = state_file.map(|file| file.with_backend(backend.clone()));
+        let recorder = Recorder::new(checkpoint, state_file, start_file, mode, shared.as_deref(), is_claimed);
         let waiters = Waiters::new(shared.as_deref());
         Arc::new(Inner {
             dir: dir.to_path_buf(),
             data_dir,
             partition,
-            backend: removals.relieve(lease.backend()),
+            backend,
             reader_backend: options.backend,
             background_errors: BackgroundErrors::new(options.clock.clone()),
             clock: options.clock,
@@ -652,6 +701,7 @@ impl Inner {
         let LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint, is_contiguous, entries } =
             start;
         let mut resumed_at = Offset::ZERO;
+        let has_empty_epoch_file = has_empty_epoch_file(&entries);
         self.locked(|writer, deferred| {
             let mut loading = Loading {
                 log: self,
@@ -670,6 +720,7 @@ impl Inner {
                 resumed_at: &mut resumed_at,
                 has_no_producers: false,
                 has_all_epochs: false,
+                has_empty_epoch_file,
                 lacks_snapshot: false,
                 kept_snapshots: BTreeSet::new(),
                 checkpoint,
@@ -707,7 +758,10 @@ impl Inner {
     }
 }
 
-fn read_epochs(backend: &dyn Backend, dir: &Path) -> Result<LeaderEpochCache> {
+fn read_epochs(backend: &dyn Backend, dir: &Path, entries: &[Entry]) -> Result<LeaderEpochCache> {
+    if has_empty_epoch_file(entries) {
+        return Ok(LeaderEpochCache::new());
+    }
     let path = dir.join(LEADER_EPOCHS);
     let Some(bytes) = file_limits::CHECKPOINT.read(backend.names(), &path)? else {
         check_end_of_rolling_log(backend, dir)?;
@@ -720,6 +774,10 @@ fn read_epochs(backend: &dyn Backend, dir: &Path) -> Result<LeaderEpochCache> {
     let entries = parse_epochs(&bytes).map_err(|e| Error::Checkpoint(e.in_file(&path)))?;
     LeaderEpochCache::from_entries(entries)
         .map_err(|e| Error::InvalidArgument { what: format!("{}: {e}", path.display()) })
+}
+
+fn has_empty_epoch_file(entries: &[Entry]) -> bool {
+    entries.iter().any(|entry| entry.name == LEADER_EPOCHS && entry.kind == Kind::File && entry.len == 0)
 }
 
 struct Loading<'l> {
@@ -749,6 +807,8 @@ struct Loading<'l> {
     has_no_producers: bool,
     /// Whether the leader epochs were complete before the recovery.
     has_all_epochs: bool,
+    /// Whether the file of the leader epochs existed, and was empty.
+    has_empty_epoch_file: bool,
     /// Whether the disk had no space for the snapshot after the last recovered segment.
     lacks_snapshot: bool,
     /// The snapshots at the bases of segments that recovery has yet to reach, in a compacted log.
@@ -800,10 +860,14 @@ impl Loading<'_> {
         kind: DirKind,
         files: &[SegmentFile],
     ) -> Result<()> {
-        let had_epochs = !self.log.epochs.read().is_empty();
         self.check_listed_segments(files)?;
         self.check_needed_snapshot(files)?;
         self.open_segments(files)?;
+        if kind == DirKind::Current {
+            self.check_claimed_end()?;
+            self.assume_first_epoch()?;
+        }
+        let had_epochs = !self.log.epochs.read().is_empty();
         if kind != DirKind::Deleted {
             self.set_aside_after_hole()?;
             self.set_aside_superseded()?;
@@ -870,6 +934,45 @@ impl Loading<'_> {
         log.need_snapshot_at(writer, log.replay_start(&(log_start..log_end)))?;
         log.last_flush_ms.store(log.clock.now_ms(), Ordering::Relaxed);
         log.high_watermark_moved(writer);
+        Ok(())
+    }
+
+    /// Checks the offsets of the last claimed batch before any index is rebuilt, unless the log ends as expected.
+    fn check_claimed_end(&mut self) -> Result<()> {
+        let log = self.log;
+        if log.shared.is_none() || hooks::claimed_segments(log).is_none() {
+            return Ok(());
+        }
+
+        let ends_as_expected = match log.segments().active() {
+            Some(last) if self.clean => last.ends_at(self.recovery_point).map_err(|error| log.wrap(error))?,
+            _ => false,
+        };
+        if !ends_as_expected {
+            self.report.has_suspect_end = hooks::check_last_batch(log, self.mode)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the epoch that an [empty file](super::epochs) stands for. It is trimmed to the log start later.
+    fn assume_first_epoch(&self) -> Result<()> {
+        let log = self.log;
+        let segments = log.segments();
+        let Some(last) = segments.as_slice().iter().rfind(|segment| segment.size() > 0) else {
+            return Ok(());
+        };
+
+        if !self.has_empty_epoch_file || !log.mode.is_only_copy() {
+            return Ok(());
+        }
+
+        // Only a store never empties the file on a full disk.
+        let is_first = (log.mode == Mode::Store && hooks::is_claimed_gapless(log))
+            || (self.clean && last.last_epoch().map_err(|error| log.wrap(error))? == Some(FIRST_EPOCH.epoch));
+        if is_first {
+            *log.epochs.write() =
+                LeaderEpochCache::from_entries(vec![FIRST_EPOCH]).expect("one entry is valid");
+        }
         Ok(())
     }
 
@@ -967,11 +1070,7 @@ impl Loading<'_> {
         // Removing the first epoch of an empty log and adding it again would take four syncs.
         let keeps_epoch = log_end == Offset::ZERO
             && log.mode.is_only_copy()
-            && log
-                .epochs
-                .read()
-                .latest()
-                .is_some_and(|last| (last.epoch.get(), last.start_offset) == (0, log_end));
+            && log.epochs.read().latest() == Some(FIRST_EPOCH);
         if !keeps_epoch {
             log.truncate_epochs(writer, deferred, log_end);
         }

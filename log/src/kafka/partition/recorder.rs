@@ -18,6 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::Offset;
+use kseg_io_backends::internal::SlotFile;
 use kseg_segment::Finished;
 
 use self::state_file::StateFile;
@@ -44,6 +45,7 @@ impl Recorder {
     /// Continues the stored `state` and `start` of a log. It `is_claimed` if the manifest of `dir` lists its segments.
     pub(super) fn new(
         state: Option<LogState>,
+        state_file: Option<SlotFile>,
         start: StartFile,
         mode: RecoveryMode,
         dir: Option<&DirShared>,
@@ -52,7 +54,7 @@ impl Recorder {
         let state = state.map(|stored| {
             // A data directory continues the evidence of a standalone log until its manifest has a claim, but does not start it.
             let is_needed = dir.is_none() || (stored.complete_from.is_some() && !is_claimed);
-            StateFile::new(stored, mode.protect_durable && is_needed)
+            StateFile::new(stored, state_file, mode.protect_durable && is_needed)
         });
         let is_standalone = dir.is_none() && state.as_ref().is_some_and(|state| state.is_evidence);
         Recorder { state, start, claim: dir.and_then(hooks::Claim::new), is_standalone }

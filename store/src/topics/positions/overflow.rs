@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kseg_io_backends::Kind;
 use kseg_io_backends::{IoError, OpenHow};
 use kseg_log::internal::own_files::POSITIONS_SNAPSHOT;
 
@@ -186,7 +187,14 @@ impl Files {
         };
         let mut newest = None;
         for slot in 0..2 {
-            let bytes = FILE_LIMIT.read(this.backend.names(), &this.path(slot)).map_err(Error::storage)?;
+            // Both files are usually empty.
+            let (names, path) = (this.backend.names(), this.path(slot));
+            let bytes = match names.stat(&path).map_err(Error::storage)? {
+                Some(stat) if stat.len > 0 || stat.kind != Kind::File => {
+                    FILE_LIMIT.read(names, &path).map_err(Error::storage)?
+                }
+                stat => stat.map(|_| Vec::new()),
+            };
             this.existed[slot as usize] = bytes.is_some();
             let bytes = bytes.unwrap_or_default();
             this.len = this.len.max(bytes.len());

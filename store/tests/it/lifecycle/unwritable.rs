@@ -147,7 +147,12 @@ fn a_store_opens_without_its_unwritable_topic() {
             for offset in 1..3 {
                 let store = open(faulty.clone());
                 let report = store.recovery().to_string();
-                assert!(report.contains("topic stuck is unavailable"), "{report}");
+                // After a close, the first use finds it.
+                assert_eq!(
+                    report.contains("topic stuck is unavailable"),
+                    !store.recovery().clean_shutdown,
+                    "{report}"
+                );
                 assert!(store.topic("stuck").unwrap_err().to_string().contains("os error 13"));
                 assert_eq!(store.stats().partitions[1].state, Health::Unavailable);
 

@@ -237,10 +237,11 @@ fn a_removed_folder_is_rebuilt_while_the_store_runs() {
 
     store.run_maintenance().unwrap();
     assert_eq!(append(&jobs, 1), 40);
-    assert_eq!(offsets(&jobs), [40]);
-    assert_eq!(lost_offsets(&store), all_but(0..0));
+    // The open file of the active segment still has its record.
+    assert_eq!(offsets(&jobs), [39, 40]);
+    assert_eq!(lost_offsets(&store), all_but(39..40));
     store.close().unwrap();
-    assert_eq!(offsets(&first(&open(&disk), "jobs")), [40]);
+    assert_eq!(offsets(&first(&open(&disk), "jobs")), [39, 40]);
 }
 
 #[test]

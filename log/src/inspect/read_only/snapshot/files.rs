@@ -7,11 +7,14 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
 use kseg_format::checkpoint::parse_offsets;
 use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::internal::FileLimit;
 use kseg_io_backends::{Backend, Entry, IoError};
+use kseg_io_backends::{OpenHow, RawFile};
+use kseg_journal::Journal;
 use kseg_journal::internal::{Ending, FILE_NAMES, ending};
 
 use super::{LOADS, Stamp};
@@ -22,6 +25,7 @@ use crate::files::config::topics_file::{Topics, manifest_sequence};
 use crate::files::manifest::Stored;
 use crate::files::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::config::LogConfig;
+use crate::own_files::OLD_RESUME_POINTS;
 use crate::own_files::{MANIFEST, OUTDATED_MANIFEST, TOPIC_CHANGES, TOPICS};
 use crate::sync::env::OnceLock;
 
@@ -44,6 +48,12 @@ pub(super) struct Files {
     pub(super) ending: Option<Ending>,
     /// The stamps of the journal's files from before they were read, if they are settled.
     pub(super) journal_stamps: Option<[Stamp; 2]>,
+}
+
+/// The open files of a closed store that its next writer continues.
+pub(crate) struct KeptFiles {
+    pub(crate) manifest: Arc<dyn RawFile>,
+    pub(crate) journal: Journal,
 }
 
 type File<Parsed> = Loaded<u8, Parsed>;
@@ -135,7 +145,47 @@ impl<Parsed> File<Parsed> {
     }
 }
 
+impl Loaded<Entry, ()> {
+    fn list(&mut self, backend: &dyn Backend, root: &Path) -> Result<bool, IoError> {
+        self.refresh(backend, root, || {
+            let mut entries = backend.names().list_names(root)?;
+            entries.sort_by(|a, b| a.name.cmp(&b.name));
+            Ok(Some(entries))
+        })
+    }
+}
+
 impl Files {
+    /// Reads a locked store without its checkpoints, and opens the files that its writer continues.
+    ///
+    /// Returns `None` if the names show another writer, or if the manifest and the journal show no close.
+    pub(super) fn of_closed(
+        backend: &Arc<dyn Backend>,
+        root: &Path,
+        journal_bytes: u64,
+    ) -> Option<(Files, KeptFiles)> {
+        let mut files = Files { root: root.to_owned(), ..Files::default() };
+        files.listing.list(&**backend, root).ok()?;
+        let signs =
+            [CleanShutdown::FILE_NAME, TOPIC_CHANGES, HIGH_WATERMARKS, OUTDATED_MANIFEST, OLD_RESUME_POINTS];
+        if signs.iter().any(|name| files.has(name)) {
+            return None;
+        }
+
+        let path = root.join(MANIFEST);
+        let manifest = backend.open(&path, OpenHow::Write).ok()?;
+        files
+            .manifest
+            .refresh(&**backend, &path, || file_limits::MANIFEST.read_opened(&*manifest).map(Some))
+            .ok()?;
+        files.topics.read(&**backend, root.join(TOPICS), file_limits::TOPICS).ok()?;
+
+        let stored = &files.manifest().ok()?.manifest;
+        let mark = stored.journal.filter(|_| stored.close.is_some_and(|close| close.is_journal_spent))?;
+        let journal = Journal::resume(Arc::clone(backend), root, mark, journal_bytes).ok()??;
+        files.ending = Some(Ending::AtMark);
+        Some((files, KeptFiles { manifest, journal }))
+    }
     /// Reads the files that have changed, and returns whether there were any.
     ///
     /// A writer changes them in the opposite order: it replaces the topics before it removes their changes, and creates a folder
@@ -155,11 +205,7 @@ impl Files {
             has_changed |= file.read(backend, root.join(name), file_limits::CHECKPOINT)?;
         }
 
-        has_changed |= self.listing.refresh(backend, root, || {
-            let mut entries = backend.names().list_names(root)?;
-            entries.sort_by(|a, b| a.name.cmp(&b.name));
-            Ok(Some(entries))
-        })?;
+        has_changed |= self.listing.list(backend, root)?;
 
         // A writer creates each of these two files before it removes the other. It can do so between a stamp and its read.
         let is_listed = self.has(OUTDATED_MANIFEST) || self.has(MANIFEST);

@@ -5,6 +5,7 @@ use std::path::Path;
 use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::metadata_files::CleanShutdown;
+use kseg_io_backends::internal::SlotFile;
 use kseg_io_backends::{Backend, Entry};
 use kseg_segment::FileKind;
 
@@ -29,8 +30,8 @@ impl LogState {
     ) -> Result<StoredState> {
         let Place { dir, partition, data_dir } = place;
         let backend = &*options.backend;
-        let stored = LogState::read(backend, dir)?;
-
+        let mut file = SlotFile::new(options.backend.clone(), dir.join(STATE));
+        let stored = LogState::of_slots(file.load()?, dir.join(STATE))?;
         let closed =
             stored.map(|stored| ClosedFolder::of_log(backend, dir, &stored, entries)).transpose()?.flatten();
         if let Some(closed) = &closed {
@@ -45,7 +46,7 @@ impl LogState {
         };
         let mut checkpoint = match (stored, last_segment) {
             (Some(mut stored), _) => {
-                stored.drop_outdated_claim(backend, dir, last_segment)?;
+                stored.drop_outdated_claim(backend, dir, last_segment, data_dir)?;
                 stored
             }
             (None, None) => LogState::EMPTY,
@@ -71,7 +72,12 @@ impl LogState {
         options.clean &= checkpoint.closed_at == last_segment;
 
         let is_contiguous = closed.is_some_and(|closed| closed.is_contiguous);
-        Ok(StoredState { checkpoint: Some(checkpoint), is_contiguous, settings: None })
+        Ok(StoredState {
+            checkpoint: Some(checkpoint),
+            state_file: Some(file),
+            is_contiguous,
+            settings: None,
+        })
     }
 
     /// Withdraws the claims of a closed log whose next writer does not maintain them.

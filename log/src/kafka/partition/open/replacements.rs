@@ -24,6 +24,7 @@ use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::LoadReport;
 use crate::error::Result;
+use crate::files::offloaded::Offloaded;
 use crate::files::segment_names::parse_own_name;
 use crate::files::start_file::StartFile;
 use crate::files::state::LogState;
@@ -63,6 +64,8 @@ impl Folder<'_> {
             let marked = name.strip_prefix(own_files::DAMAGED_PREFIX).and_then(|base| base.parse().ok());
             self.report.damaged_segments.extend(marked.map(Offset::new));
             self.report.has_needs |= name == own_files::NEEDS;
+            self.report.has_pending_file |= name == own_files::PENDING;
+            self.report.is_offloaded |= name == Offloaded::FILE_NAME;
             self.report.has_topic_id |= name == PartitionMetadata::FILE_NAME;
             self.report.unsynced_rolls.extend(UnsyncedRoll::parse(name));
 

@@ -71,6 +71,13 @@ pub struct LoadReport {
     pub(crate) kept_damage: BTreeMap<(Offset, u64), Range<Offset>>,
     /// The base offsets of the segments with such damage, or with the marker of an earlier run.
     pub damaged_segments: BTreeSet<Offset>,
+    /// Whether the folder has a `kseg-offloaded.json` file.
+    #[doc(hidden)]
+    pub is_offloaded: bool,
+    /// Whether the folder has a `kseg-journal-pending` file.
+    pub(crate) has_pending_file: bool,
+    /// Whether the last claimed batch has wrong offsets, and the disk has no room for a repair.
+    pub(crate) has_suspect_end: bool,
     /// Whether the folder has a `kseg-needs` file.
     pub(crate) has_needs: bool,
     /// Whether the folder has `partition.metadata`, so that a broker can use it.

@@ -41,7 +41,7 @@ struct Open {
     closed_segment: Option<Offset>,
     /// The value for the next write.
     no_producers: Option<(Offset, Offset)>,
-    /// Set by the first write.
+    /// Set by the open of a standalone log, or by the first write.
     file: Option<SlotFile>,
     /// Whether a task will sync the file.
     is_sync_scheduled: bool,
@@ -83,13 +83,13 @@ fn up_to(range: Option<(Offset, Offset)>, end: Offset) -> Option<(Offset, Offset
 }
 
 impl StateFile {
-    pub(super) fn new(stored: LogState, is_evidence: bool) -> Self {
+    pub(super) fn new(stored: LogState, file: Option<SlotFile>, is_evidence: bool) -> Self {
         let open = Open {
             stored,
             ceiling: None,
             closed_segment: stored.closed_at.map(|(base, _)| base),
             no_producers: stored.no_producers,
-            file: None,
+            file,
             is_sync_scheduled: false,
             log: Weak::new(),
         };
