@@ -13,6 +13,7 @@ pub use crate::file_limit::FileLimit;
 pub use crate::file_name::{FileIdentity, check_name};
 pub use crate::group::group_size;
 pub use crate::os::bare_ring::{BareReads, bare_ring};
+pub use crate::os::create::filling_new_dirs;
 pub use crate::os::limits::descriptor_limit;
 pub use crate::os::mmap::page_size;
 #[cfg(loom)]

@@ -18,6 +18,8 @@ const START: u64 = BLOCK as u64;
 pub struct Follower {
     files: [Option<Progress>; 2],
     discards: u64,
+    /// The frame at which the first call starts, if the journal still has it.
+    first: Option<Mark>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,6 +52,9 @@ struct Progress {
 }
 
 impl Progress {
+    fn at(header: FileHeader, since: u64) -> Progress {
+        Progress { header, since, end: START, last: None, first_damage: None }
+    }
     /// Returns `false` if another copy of the file has taken its place.
     fn matches(&self, reader: &mut Reader) -> Result<bool, IoError> {
         if let Some(position) = self.first_damage
@@ -99,6 +104,11 @@ impl Location {
 }
 
 impl Follower {
+    /// Creates a position at the last frame of `mark`. Without a mark, or in another journal, it is at the start.
+    #[doc(hidden)]
+    pub fn from_mark(mark: Option<Mark>) -> Follower {
+        Follower { first: mark, ..Follower::default() }
+    }
     /// Calls `each` with the entries that were written to the journal in `dir` since the last call, in commit order.
     ///
     /// It returns every entry that was committed before the call, unless a checkpoint has freed it. It can also return one
@@ -161,6 +171,13 @@ impl Follower {
             }
         }
         readers.sort_by_key(|(_, reader)| reader.header);
+        if let Some(mark) = self.first.take()
+            && let Some(marked) = readers.iter().position(|(_, reader)| reader.header == mark.header)
+        {
+            readers.drain(..marked);
+            let start = Progress::at(mark.header, self.discards);
+            self.files[readers[0].0] = Some(Progress { end: mark.frame.max(START), ..start });
+        }
         // If the writer changed files twice between the two opens, the last call has skipped the one that is now older.
         if let [(older, _), (newer, _)] = readers[..]
             && self.files[older].is_none()
@@ -197,14 +214,7 @@ impl Follower {
         end_min: u64,
         each: &mut dyn FnMut(Event<'_>, Location),
     ) -> Result<(), IoError> {
-        let first = Progress {
-            header: reader.header,
-            since: self.discards,
-            end: START,
-            last: None,
-            first_damage: None,
-        };
-        let progress = self.files[index].get_or_insert(first);
+        let progress = self.files[index].get_or_insert(Progress::at(reader.header, self.discards));
         loop {
             let Progress { since, end: position, .. } = *progress;
             let locate = |bytes: &Range<usize>| Location {

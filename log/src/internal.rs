@@ -108,6 +108,7 @@ pub mod files {
 /// The steps of recovery, and the access to open logs, that `kseg-repair` needs.
 pub mod repair {
     pub use crate::embedded::dir::left_over::{left_over_in_dir, set_aside};
+    pub use crate::embedded::dir::new_topics::restore_new_folders;
     pub use crate::embedded::dir::offline_replay::OfflineReplay;
     pub use crate::embedded::dir::repairer::{DamagedRange, RepairDir, Repairer, SegmentEnd};
     pub use crate::embedded::dir::replay::is_io;

@@ -58,7 +58,13 @@ fn a_finished_restore_has_the_files_of_its_source_after_a_power_loss() {
     restore(&archive, disk.clone()).unwrap();
 
     let restored = partition_files(&disk.after(Loss::Everything), DIR.as_ref());
-    let source = partition_files(&StdBackend::new(), &temp.path().join("data"));
+    let mut source = partition_files(&StdBackend::new(), &temp.path().join("data"));
+    // A restore spells out the epoch that an empty file stands for.
+    for (_, contents) in source.iter_mut().filter(|(path, _)| path.ends_with("leader-epoch-checkpoint")) {
+        assert_eq!(contents.len(), 0);
+        *contents = b"0\n1\n0 0\n".to_vec();
+    }
+
     assert_eq!(Vec::from_iter(restored.keys()), Vec::from_iter(source.keys()));
     assert!(restored == source);
 }

@@ -224,6 +224,11 @@ fn a_refusal_of_redpandas_files_names_it() {
 fn a_missing_epoch_file_has_one_finding_without_a_line() {
     let f = Fixture::new();
     f.fill("t-0", 1);
+    // The first epoch needs no entry. The checksum does not cover the epoch.
+    let segment = f.path("d/t-0/00000000000000000020.log");
+    let mut bytes = std::fs::read(&segment).unwrap();
+    bytes[15] = 1;
+    std::fs::write(&segment, bytes).unwrap();
     f.remove("d/t-0/leader-epoch-checkpoint");
 
     let lines = f.ok("verify d --json").json();

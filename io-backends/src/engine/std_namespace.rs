@@ -159,6 +159,10 @@ impl Namespace for StdNames {
 
     fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
         let file = named("write", path, |path| {
+            if let Some(file) = create::in_new_dir(path) {
+                return file.write_all_at(contents, 0).map(|()| file);
+            }
+
             let create::Opened { file, metadata, .. } = create::open_or_create(path, OFlags::WRONLY)?;
             let inode = Inode::of(&metadata);
             let len = contents.len() as u64;

@@ -15,16 +15,18 @@
 //! entries and `lost+found` do not count. If root owns the directory and only its group may also write to it, as is
 //! usual for a mounted volume, peers may belong to any user.
 //!
-//! A thread inspects the peers of a directory's files again only if one chosen peer is gone, or has another owner or mode.
+//! A thread inspects the peers again only if one chosen peer is gone, or has another owner or mode.
 //!
 //! If the group cannot be set, the entry's group gets no more access than everyone else.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{File, Metadata, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::PathBuf;
 
 use rustix::fs::{FileType, OFlags};
 use rustix::process::geteuid;
@@ -41,9 +43,49 @@ const SETGID: u32 = 0o2000;
 
 thread_local! {
     static LATEST: Cell<Option<Inspection>> = const { Cell::new(None) };
+    static LATEST_OF_DIRS: Cell<OfDirs> = const { Cell::new(OfDirs(None)) };
+    static NEW_DIRS: Cell<Option<NewDirs>> = const { Cell::new(None) };
 }
 
-/// The result of inspecting the files of a directory.
+/// The latest inspection of subdirectories.
+#[derive(Default)]
+struct OfDirs(Option<Inspection>);
+
+/// The directories that were created within [`filling_new_dirs`], and got the right owner and mode by themselves. So do their files.
+type NewDirs = BTreeMap<PathBuf, Attributes>;
+
+/// Runs `work`, which creates directories and their first files. These files need no search for peers.
+pub fn filling_new_dirs<T>(work: impl FnOnce() -> T) -> T {
+    struct Restore(Option<NewDirs>);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            with_local(&NEW_DIRS, |dirs| dirs.set(self.0.take()));
+        }
+    }
+
+    let _outer = Restore(with_local(&NEW_DIRS, |dirs| dirs.replace(Some(NewDirs::new()))));
+    work()
+}
+
+fn with_new_dirs<T>(work: impl FnOnce(&mut NewDirs) -> T) -> Option<T> {
+    let mut dirs = with_local(&NEW_DIRS, Cell::take)?;
+    let result = work(&mut dirs);
+    with_local(&NEW_DIRS, |cell| cell.set(Some(dirs)));
+    Some(result)
+}
+
+/// Returns the attributes of a directory in [`NewDirs`].
+pub(crate) fn as_created(dir: &Located<'_>) -> Option<Attributes> {
+    with_new_dirs(|dirs| dirs.get(dir.path).copied())?
+}
+
+/// Creates a file in such a directory with one call, if that works.
+pub(crate) fn in_new_dir(at: &Located<'_>) -> Option<File> {
+    let template = Template::of(access_of(&as_created(&at.parent())?), false).for_kind(FileType::RegularFile);
+    at.open_with_mode(OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL, template.mode).ok()
+}
+
+/// The result of inspecting the entries of a directory.
 struct Inspection {
     template: Template,
     /// A peer with the most common access, or else the first file that got the template.
@@ -116,6 +158,10 @@ pub(crate) fn open_or_create(at: &Located<'_>, flags: OFlags) -> io::Result<Open
 
 /// Creates a directory and its missing ancestors.
 pub(crate) fn dir_all(dir: &Located<'_>) -> io::Result<()> {
+    if with_new_dirs(|_| ()).is_some() && new_dir(dir).is_ok() {
+        return Ok(());
+    }
+
     let is_dir = |dir: &Located<'_>| dir.is(FileType::Directory, Link::Follow);
     let ancestors = dir.path.components().as_path().ancestors().map(|path| dir.with(path));
     let missing =
@@ -134,6 +180,13 @@ pub(crate) fn dir_all(dir: &Located<'_>) -> io::Result<()> {
 fn new_dir(at: &Located<'_>) -> io::Result<()> {
     let Some(template) = Template::for_entry(at, FileType::Directory)? else { return at.create_dir(0o777) };
     at.create_dir(template.initial_mode())?;
+
+    if let Ok(created) = at.attributes(Link::Keep)
+        && (created.uid, created.gid, false) == (template.uid, template.gid, template.ignore_umask)
+    {
+        with_new_dirs(|dirs| dirs.insert(at.path.to_owned(), created));
+        return Ok(());
+    }
     let applied = at.open(OFlags::DIRECTORY | OFlags::NOFOLLOW).and_then(|dir| template.apply(&dir));
     applied.map(drop).inspect_err(|_| drop(at.remove_dir()))
 }
@@ -161,10 +214,7 @@ impl Template {
                 .path
                 .extension()
                 .is_some_and(|extension| DERIVED.iter().any(|derived| extension == *derived));
-        if is_file
-            && !is_derived
-            && let Some(template) = Inspection::reuse(&dir)
-        {
+        if !is_derived && let Some(template) = Inspection::reuse(&dir, kind) {
             return Ok(Some(template));
         }
 
@@ -180,16 +230,18 @@ impl Template {
         if is_shared {
             return Ok(None);
         }
-        if is_derived && let Some(template) = Inspection::reuse(&dir) {
+        if is_derived && let Some(template) = Inspection::reuse(&dir, kind) {
             return Ok(Some(template));
         }
 
         let inspection = Inspection::of(&dir, &parent, kind)?;
         let template = inspection.template;
-        if is_file {
-            with_local(&LATEST, |latest| latest.set(Some(inspection)));
-        }
+        Inspection::exchange(kind, Some(inspection));
         Ok(Some(template))
+    }
+
+    fn for_kind(self, kind: FileType) -> Self {
+        Self { mode: (self.mode | 0o700) & if kind == FileType::Directory { 0o777 } else { 0o666 }, ..self }
     }
 
     fn initial_mode(self) -> u32 {
@@ -224,17 +276,30 @@ impl Inspection {
             |access: Access| (peers.iter().filter(|peer| peer.access == access).count(), Reverse(access.2));
         let witness = peers.iter().max_by_key(|peer| rank(peer.access)).cloned();
 
-        let mut template = match &witness {
+        let template = match &witness {
             Some(peer) => Template::of(peer.access, peer.access.0 != geteuid().as_raw()),
             None => Template::of(access_of(parent), false),
         };
-        template.mode = (template.mode | 0o700) & if kind == FileType::Directory { 0o777 } else { 0o666 };
-        Ok(Inspection { template, witness })
+        Ok(Inspection { template: template.for_kind(kind), witness })
+    }
+
+    /// Replaces this thread's latest inspection of entries of this `kind`, and returns it.
+    fn exchange(kind: FileType, latest: Option<Inspection>) -> Option<Inspection> {
+        match kind {
+            FileType::Directory => with_local(&LATEST_OF_DIRS, |cell| cell.replace(OfDirs(latest))).0,
+            _ => with_local(&LATEST, |cell| cell.replace(latest)),
+        }
     }
 
     /// Returns the template of this thread's latest inspection, if its witness is in `dir` and unchanged.
-    fn reuse(dir: &Located<'_>) -> Option<Template> {
-        let latest = with_local(&LATEST, Cell::take)?;
+    fn reuse(dir: &Located<'_>, kind: FileType) -> Option<Template> {
+        if kind == FileType::RegularFile
+            && let Some(created) = as_created(dir)
+        {
+            return Some(Template::of(access_of(&created), false).for_kind(kind));
+        }
+
+        let latest = Inspection::exchange(kind, None)?;
         let witness = latest.witness.as_ref()?;
         let found = dir.with(&dir.path.join(&witness.name)).attributes(Link::Keep).ok()?;
         if (found.key(), access_of(&found)) != (witness.key, witness.access) {
@@ -242,7 +307,7 @@ impl Inspection {
         }
 
         let template = latest.template;
-        with_local(&LATEST, |cell| cell.set(Some(latest)));
+        Inspection::exchange(kind, Some(latest));
         Some(template)
     }
 }

@@ -25,6 +25,7 @@ use rustix::fs::{FileType, FlockOperation, OFlags, flock};
 
 use crate::error::{IoError, Verdict};
 use crate::os::anchor::{Loan, attributes_at_open, borrow_or_open, resolve};
+use crate::os::create::as_created;
 use crate::os::create::{Opened, open_or_create};
 use crate::os::located::{Link, Located};
 use crate::os::platform::set_lock;
@@ -185,7 +186,8 @@ static CLAIMED: LazyLock<real::Mutex<HashSet<ClaimKey>>> = LazyLock::new(Default
 
 impl Claim {
     pub(crate) fn take(dir: &Located<'_>) -> io::Result<Claim> {
-        let found = attributes_at_open(dir).map_or_else(|| dir.attributes(Link::Follow), Ok)?;
+        let known = attributes_at_open(dir).or_else(|| as_created(dir));
+        let found = known.map_or_else(|| dir.attributes(Link::Follow), Ok)?;
         if found.kind != FileType::Directory {
             return Err(io::ErrorKind::NotADirectory.into());
         }

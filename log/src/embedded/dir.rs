@@ -5,6 +5,7 @@ mod journal;
 pub(crate) mod left_over;
 mod logs;
 mod manifest;
+pub(crate) mod new_topics;
 pub(crate) mod offline_replay;
 pub(super) mod open;
 pub(crate) mod repairer;
@@ -52,6 +53,8 @@ pub(crate) struct DirStore {
     pub(crate) journal: Arc<SharedJournal>,
     /// The limit on the work of a recovery, or else 0. Held while the points are saved.
     resume_size: Mutex<u64>,
+    /// The partitions whose folders were created without a sync, and have not been opened.
+    pub(super) new_folders: Mutex<BTreeSet<TopicPartition>>,
     /// The partitions that need no recovery, and have not been opened.
     pub(super) untouched: Mutex<BTreeSet<TopicPartition>>,
     /// The partitions whose folders have been compared with their final claims. A later claim can lag.

@@ -28,7 +28,7 @@ use super::partition::membership::Gate;
 use super::partition::resume::UnsyncedPoint;
 use crate::error::{Error, Result};
 use crate::files::chunk::{Chunk, ChunkKind};
-use crate::files::manifest::{Change, PartitionClaim};
+use crate::files::manifest::Change;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::ConfigResolver;
 use crate::kafka::dir::{DirInner, LogDir};
@@ -42,6 +42,7 @@ use crate::sync::MutexGuard;
 
 pub(crate) use super::dir::DirStore;
 pub(crate) use super::dir::left_over::{set_aside, set_aside_if_copied};
+pub(crate) use super::dir::new_topics::restore_new_folders;
 pub(crate) use super::dir::open::StoreFiles;
 pub(crate) use super::dir::repairer::{Repairer, SegmentEnd};
 pub(crate) use super::dir::replay::ReplayRepair;
@@ -50,7 +51,7 @@ pub(crate) use super::dir_shared::resume::Point;
 pub(crate) use super::partition::PartitionStore;
 pub(crate) use super::partition::claims::Claim;
 pub(crate) use super::partition::tail::Tail;
-pub(crate) use crate::files::manifest::{SegmentClaim, Visitor, check_version};
+pub(crate) use crate::files::manifest::{PartitionClaim, SegmentClaim, Visitor, check_version};
 
 /// The resume point of a log that is being closed.
 pub(crate) type ClosingPoint = (Key, UnsyncedPoint);
@@ -274,9 +275,44 @@ pub(crate) fn before_creating_topic(dir: &DirInner, name: &str) -> Result<()> {
     dir.check_name_is_free(name)
 }
 
+/// Calls `register`, which adds a topic, with a journal that can take it.
+pub(crate) fn around_new_topic<T>(dir: &DirInner, register: impl FnOnce() -> Result<T>) -> Result<T> {
+    dir.prepare_new_topic();
+    let registered = register();
+    if dir.config.lock().change_log.is_journalled() {
+        dir.store.journal.after_new_topic();
+    }
+    registered
+}
+
+/// Commits the entry of a new topic. Returns `false` if it must go to the files instead.
+pub(crate) fn journal_topic(dir: &DirInner, config: &mut ConfigResolver, name: &str) -> Result<bool> {
+    dir.journal_topic(config, name)
+}
+
 /// Withdraws the claim to a topic's entry.
 pub(crate) fn before_changing_topic(dir: &DirInner, config: &mut ConfigResolver, name: &str) -> Result<()> {
     dir.withdraw_topic(config, name)
+}
+
+/// Syncs the folders of the topics that only the journal has, before `kseg-topics.json` lists them.
+pub(crate) fn before_listing_topics(dir: &DirInner, config: &ConfigResolver) -> Result<()> {
+    dir.sync_new_folders(config)
+}
+
+/// Moves the journal's topics to `kseg-topics.json`.
+pub(crate) fn list_journalled_topics(dir: &DirInner) -> Result<()> {
+    dir.list_journalled_topics()
+}
+
+/// Creates folders without a sync, if the journal can restore them. Returns whether it did.
+pub(crate) fn make_new_folders(dir: &DirInner, partitions: &[&TopicPartition], id: Uuid) -> Result<bool> {
+    dir.make_new_folders(partitions, id)
+}
+
+/// Returns the entries of such a folder, unless its log has been opened.
+pub(crate) fn take_new_folder(dir: &DirInner, partition: &TopicPartition) -> Option<Vec<Entry>> {
+    dir.take_new_folder(partition)
 }
 
 /// Claims the stored entries of these topics.
@@ -296,9 +332,14 @@ pub(crate) fn before_creating_partition(dir: &DirInner, id: Option<Uuid>) -> Res
 }
 
 /// Makes the claim to a new topic durable. After a crash, its folders would not show a repair how many `partitions` it has.
-pub(crate) fn before_creating_folders(dir: &DirInner, partitions: i32) -> Result<()> {
+pub(crate) fn before_creating_folders(dir: &DirInner, name: &str, partitions: i32) -> Result<()> {
     let manifest = &dir.shared.store.manifest;
-    if manifest.is_store() && partitions > 1 { dir.track_health(manifest.sync_if_space()) } else { Ok(()) }
+    let is_journalled = dir.config.lock().change_log.created.contains(name);
+    if manifest.is_store() && partitions > 1 && !is_journalled {
+        dir.track_health(manifest.sync_if_space())
+    } else {
+        Ok(())
+    }
 }
 
 /// Removes a partition from the journal and the manifest. `open` is its log, if that is open.
@@ -325,6 +366,7 @@ pub(crate) fn needs_no_recovery(dir: &DirInner, partition: &TopicPartition) -> b
 
 /// Makes [`needs_no_recovery`] false for a partition.
 pub(crate) fn forget_partition(dir: &DirInner, partition: &TopicPartition) {
+    dir.store.new_folders.lock().remove(partition);
     dir.store.untouched.lock().remove(partition);
 }
 
@@ -343,6 +385,14 @@ pub(crate) fn stores_watermarks(dir: &DirInner) -> bool {
 /// Waits for a running commit. Later commits flush their logs.
 pub(crate) fn close_journal(dir: &DirInner) {
     dir.store.journal.close();
+}
+
+/// Calls `flush`, which finds the logs of the directory of `log` synced, and writes their claims together.
+pub(crate) fn around_flushing_logs<T>(log: &Inner, flush: impl FnOnce() -> T) -> T {
+    match &log.shared {
+        Some(dir) => dir.store.manifest.record_together(flush),
+        None => flush(),
+    }
 }
 
 /// Writes the records and the deletion that only the journal has to the log's files.

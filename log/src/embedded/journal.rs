@@ -36,6 +36,7 @@ use kseg_io_backends::{Backend, IoError};
 
 use self::checkpoint::{Deletions, Scope};
 use self::claim::Claim;
+
 use self::files::Files;
 use self::schedule::Schedule;
 use self::stalled::first_error;
@@ -52,6 +53,7 @@ use crate::kafka::partition::Inner;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::scheduler::Scheduler;
 use crate::sync::AtomicBool;
+use crate::sync::Ordering;
 use crate::sync::{AtomicUsize, Mutex, RwLock, for_each};
 
 /// The largest entry buffer that is kept for reuse.
@@ -71,6 +73,8 @@ pub(crate) struct SharedJournal {
     files: Mutex<Files>,
     /// Whether the limit of a resumed journal does not reflect the free space yet. Relaxed: it only saves a query.
     is_oversized: AtomicBool,
+    /// Whether a checkpoint is about to free frames without sealing them. Relaxed: the lock of the configuration orders it.
+    is_retaining: AtomicBool,
     schedule: Mutex<Schedule>,
     /// Memory for the next entry.
     buffer: Mutex<Vec<u8>>,
@@ -114,6 +118,7 @@ impl SharedJournal {
             shared,
             errors,
             files: Mutex::default(),
+            is_retaining: AtomicBool::new(false),
             is_oversized: AtomicBool::new(false),
             schedule: Mutex::default(),
             buffer: Mutex::default(),
@@ -204,6 +209,39 @@ impl SharedJournal {
 
         self.schedule_tasks(&journal);
         Ok(delivered)
+    }
+
+    /// Commits an `entry` about topics without a wait for a checkpoint. Returns `false` if the journal does not take it now.
+    ///
+    /// The caller holds the configuration, so each checkpoint that could free the entry finds it there.
+    pub(crate) fn try_commit(&self, entry: &[u8]) -> Result<bool> {
+        let Some(journal) = self.created().filter(|_| !self.is_retaining.load(Ordering::Relaxed)) else {
+            return Ok(false);
+        };
+        match as_foreground(|| journal.commit(entry)) {
+            Err(error @ kseg_journal::Error::Io(_)) => Err(self.convert(&error)),
+            committed => Ok(committed.is_ok()),
+        }
+    }
+
+    /// Starts the tasks that such an entry has made necessary. The caller no longer holds the configuration.
+    pub(crate) fn after_new_topic(self: &Arc<Self>) {
+        if let Some(journal) = self.created() {
+            // The manifest has the line already, so the mark can wait.
+            self.schedule_checkpoints(&journal);
+        }
+    }
+
+    /// Moves the new topics out of the journal. Fails if it has any, and the directory was dropped.
+    fn list_topics(&self) -> Result<()> {
+        let dir = self.shared.checkpoints.lock().as_ref().and_then(Weak::upgrade);
+        match dir {
+            Some(dir) => dir.before_freeing_journal(),
+            None if self.shared.store.manifest.read(|manifest| manifest.topic_lines.text.is_empty()) => {
+                Ok(())
+            }
+            None => Err(Error::ShutDown { dir: self.dir.clone() }),
+        }
     }
 
     /// Calls `work` while no other call of this method runs. An entry becomes visible in all of its logs within one call.

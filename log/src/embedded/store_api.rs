@@ -41,7 +41,7 @@ use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::partition::Log;
 pub use crate::kafka::partition::batch_writer::options_for_topic;
 pub use crate::kafka::partition::cleaner_checkpoint::with_cleaner_checkpoint;
-use crate::kafka::partition::flush_together::{Include, flush_together, sync_folders_together};
+use crate::kafka::partition::flush_together::{Include, flush_together};
 pub use crate::kafka::partition::headroom::SEGMENTS_PER_FREE_SPACE;
 pub use crate::kafka::record_reader::{LogSource, RecordBuffer, StartedFill, split_reader, try_record_async};
 pub use crate::kafka::topic_name::standalone_partition;
@@ -64,12 +64,6 @@ pub async fn ensure_durable_async(log: &Log) -> Result<()> {
     let mut handle = log.durability()?;
     let flushed = (&mut handle).await;
     flushed.map_err(|error| handle.with_cause(error))
-}
-
-/// Makes the names in the folders of `logs` durable, with concurrent syncs.
-pub fn sync_folders<'l>(logs: impl IntoIterator<Item = &'l StoreLog>) -> Result<()> {
-    let logs: Vec<_> = logs.into_iter().map(|log| &log.inner).collect();
-    sync_folders_together(&logs)
 }
 
 /// Returns whether the deleted `folder` can have belonged to `topic`. Its name has only the start of a long topic.

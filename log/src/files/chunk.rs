@@ -3,6 +3,7 @@
 //! The journal holds ordinary batches. Readers, backups and a replay need no second format. Each partition costs 101 bytes
 //! of headers per commit.
 
+use crate::files::config::topic_lines::TopicLines;
 use std::ops::Range;
 
 use bytes::{Buf, BufMut};
@@ -17,6 +18,11 @@ const DELETION: u32 = u32::MAX;
 /// The length that marks a release.
 const RELEASE: u32 = u32::MAX - 1;
 
+/// The length that marks lines about topics. It needs format version 5.
+const TOPICS: u32 = u32::MAX - 2;
+/// The key of such a chunk.
+const NO_PARTITION: (Uuid, i32) = (Uuid::ZERO, -1);
+
 /// The contents of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChunkKind {
@@ -28,6 +34,8 @@ pub(crate) enum ChunkKind {
     Deletion,
     /// No batches. The partition's earlier chunks are void, because it has flushed them and may have been truncated.
     Release,
+    /// No batches and no partition. The rest of the entry has [lines about topics](Chunk::topic_lines).
+    Topics,
 }
 
 /// Consecutive batches of one partition, a deletion of its first records, or the release of its earlier chunks.
@@ -65,6 +73,7 @@ impl<'e> Chunk<'e> {
             ChunkKind::Tail => len as u32 | TAIL_BIT,
             ChunkKind::Deletion => DELETION,
             ChunkKind::Release => RELEASE,
+            ChunkKind::Topics => TOPICS,
         });
         header
     }
@@ -77,6 +86,21 @@ impl<'e> Chunk<'e> {
     /// Returns the chunk that voids the earlier ones of its partition.
     pub(crate) fn release(key: (Uuid, i32)) -> [u8; Chunk::HEADER_LEN] {
         Chunk::header(key, &(Offset::ZERO..Offset::ZERO), 0, ChunkKind::Release)
+    }
+
+    /// Returns the entry that has these `lines`. Both of its offsets are their base.
+    pub(crate) fn entry_of(lines: &TopicLines) -> Vec<u8> {
+        let base = Offset::new(lines.base.into());
+        [&Chunk::header(NO_PARTITION, &(base..base), 0, ChunkKind::Topics)[..], &lines.text].concat()
+    }
+
+    /// Returns the lines of an `entry` that creates a topic.
+    pub(crate) fn topic_lines(entry: &[u8]) -> Option<TopicLines> {
+        let chunk = Chunk::take(&mut &*entry).filter(|chunk| chunk.kind == ChunkKind::Topics)?;
+        Some(TopicLines {
+            base: chunk.offsets.end.get().try_into().ok()?,
+            text: entry[Chunk::HEADER_LEN..].to_vec(),
+        })
     }
 
     /// Returns the offset below which this chunk deletes records, if it is a deletion.
@@ -112,7 +136,11 @@ impl<'e> Chunk<'e> {
         let (kind, len) = match rest.try_get_u32().ok()? {
             DELETION if offsets.start == offsets.end => (ChunkKind::Deletion, 0),
             RELEASE if offsets == (Offset::ZERO..Offset::ZERO) => (ChunkKind::Release, 0),
-            DELETION | RELEASE => return None,
+            TOPICS if (Uuid::from_bytes(*id), partition) == NO_PARTITION => {
+                rest = &[];
+                (ChunkKind::Topics, 0)
+            }
+            DELETION | RELEASE | TOPICS => return None,
             len if len & TAIL_BIT != 0 => (ChunkKind::Tail, len & !TAIL_BIT),
             len => (ChunkKind::Exact, len),
         };

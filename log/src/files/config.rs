@@ -4,4 +4,5 @@ pub(crate) mod folder_settings;
 pub(crate) mod saved;
 pub(crate) mod saved_change;
 pub(crate) mod topic_changes;
+pub(crate) mod topic_lines;
 pub(crate) mod topics_file;

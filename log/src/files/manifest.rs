@@ -73,6 +73,7 @@ pub(crate) use self::cursor::ManifestCursor;
 pub use self::read::{Condition, Stored, check_version};
 pub(crate) use self::visit::record_visit;
 pub use self::writer::ManifestWriter;
+use crate::files::config::topic_lines::TopicLines;
 use crate::files::config::topics_file::{Topic, Topics};
 use crate::runtime::random::random;
 
@@ -125,6 +126,7 @@ pub struct Manifest {
     pub topics: BTreeMap<String, TopicClaim>,
     /// The checksum of `kseg-topics.json`, while it lacks changes that only `kseg-topics.changes` has.
     pub(crate) outdated_topics: Option<u32>,
+    pub(crate) topic_lines: TopicLines,
     pub partitions: BTreeMap<TopicPartition, PartitionClaim>,
     /// The partitions that failed to open, with the end of the journalled records that wait for them, or 0. Their claims
     /// outlast other writers.
@@ -205,6 +207,8 @@ pub enum Change {
     /// Removes a topic with its partitions, and remembers its id.
     DeleteTopic(String),
     OutdatedTopics(Option<u32>),
+    /// Adds lines, or removes all of them if it has none.
+    TopicLines(TopicLines),
     Partition(TopicPartition, PartitionClaim),
     /// Sets the offsets of a partition, and replaces its segments whose base offsets are in the range.
     Splice(TopicPartition, Range<Offset>, PartitionClaim),
@@ -231,6 +235,11 @@ impl Manifest {
             Change::Topic(name, claim) => self.topics.insert(name, claim.clone()) != Some(claim),
             Change::DeleteTopic(name) => self.delete_topic(&name),
             Change::OutdatedTopics(checksum) => set(&mut self.outdated_topics, checksum),
+            Change::TopicLines(lines) => {
+                let has_effect = !(lines.text.is_empty() && self.topic_lines.text.is_empty());
+                self.topic_lines.extend(lines);
+                has_effect
+            }
             Change::Partition(partition, claim) => self.set_partition(partition, claim),
             Change::Unresolved(partition, end) => {
                 let end = self.unresolved.get(&partition).map_or(end, |&known| known.max(end));
@@ -444,6 +453,9 @@ impl Manifest {
         }
         if self.outdated_topics.is_some() {
             changes.push(Change::OutdatedTopics(self.outdated_topics));
+        }
+        if !self.topic_lines.text.is_empty() {
+            changes.push(Change::TopicLines(self.topic_lines.clone()));
         }
         for (name, claim) in &self.topics {
             changes.push(Change::Topic(name.clone(), claim.clone()));

@@ -45,6 +45,9 @@ pub(crate) trait DirCheckpoints: Send + Sync {
 
     /// Keeps damage from bringing back a higher log start that the directory has stored before a truncation.
     fn after_lowering_start(&self) -> Result<()>;
+
+    /// Moves the new topics out of the journal.
+    fn before_freeing_journal(&self) -> Result<()>;
 }
 
 /// The parts of a data directory that its logs use. It holds no log.

@@ -224,7 +224,7 @@ pub(crate) struct Inner {
     /// Whether starting a transaction requires a verification guard.
     pub(crate) verify_transactions: AtomicBool,
     /// The version of `epochs` that their file is known to have. Held during a write.
-    pub(crate) epoch_file: Mutex<Option<u64>>,
+    pub(crate) epoch_file: Mutex<epochs::EpochFile>,
     /// Whether that file lacks an epoch that has batches. Set with Release before they are appended, and cleared under the lock of `epochs`.
     has_unwritten_epoch: AtomicBool,
     abort_check: aborts::AbortCheck,
@@ -509,8 +509,8 @@ impl Inner {
 
     pub(crate) fn new_segment(&self, base: Offset) -> Result<Arc<Segment>> {
         let mut config = self.writable_segment_config();
-        // A directory has too many logs to keep the descriptors of new indexes.
-        config.has_lagging_indexes &= self.recorder.is_standalone();
+        // A directory has too many logs to keep the descriptors of new indexes. The open closes those of the first segment.
+        config.has_lagging_indexes &= self.recorder.is_standalone() || base == Offset::ZERO;
         self.adopt_new_segment(Segment::create(
             self.backend.clone(),
             &self.dir,

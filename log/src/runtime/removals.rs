@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use kseg_io_backends::Backend;
 use kseg_io_backends::internal::{DirAnchor, FreeSpace, Relief};
@@ -24,6 +25,11 @@ use kseg_segment::Segment;
 
 use crate::runtime::scheduler::{Scheduler, run_isolated};
 use crate::sync::Mutex;
+use crate::sync::env::Instant;
+
+/// The free space that no disk loses within [`PLENTY_TIME`], so that the tails of one flush share a query.
+const PLENTY_BYTES: u64 = 1 << 30;
+const PLENTY_TIME: Duration = Duration::from_millis(20);
 
 /// The free space that waiting files leave for small files and preallocation.
 const SPACE_MIN: u64 = 2 << 20;
@@ -81,6 +87,8 @@ pub(crate) struct Removals {
 
 #[derive(Default)]
 struct State {
+    /// The time and result of the latest query, if it has found plenty of free space.
+    space: Option<(Instant, u64)>,
     /// The removals by their owner and number, with their sizes. One stays here while it runs.
     waiting: BTreeMap<(Owner, u64), (Arc<Removal>, u64)>,
     /// The sum of those sizes.
@@ -152,7 +160,16 @@ impl Removals {
     ///
     /// The caller may hold any lock of a log.
     pub(crate) fn free_space_for(&self, bytes: u64) -> Option<u64> {
-        self.relief.free_space_for(bytes, || self.backend.names().available_space(&self.dir))
+        if let Some((checked, free)) = self.state.lock().space
+            && free >= PLENTY_BYTES.saturating_add(bytes)
+            && checked.elapsed() < PLENTY_TIME
+        {
+            return Some(free);
+        }
+
+        let free = self.relief.free_space_for(bytes, || self.backend.names().available_space(&self.dir))?;
+        self.state.lock().space = (free >= PLENTY_BYTES).then(|| (Instant::now(), free));
+        Some(free)
     }
 
     /// Runs `removal` after `delay_ms`, or earlier if space runs out. Readers must no longer find its files.

@@ -11,7 +11,9 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, write_all};
 use kseg_log::Result;
 use kseg_log::internal::files::parked;
+use kseg_log::internal::inspect::DirSnapshot;
 use kseg_log::internal::repair::finish_folder;
+use kseg_log::internal::repair::restore_new_folders;
 use kseg_log::internal::store::move_entry;
 use kseg_segment::{FileKind, Headers};
 
@@ -92,6 +94,8 @@ pub(super) enum Action {
         partition: TopicPartition,
         id: Option<Uuid>,
     },
+    /// Completes the folders of the topics that only the journal of this data directory has.
+    RestoreNewFolders(PathBuf),
     /// Updates the manifest in a data directory.
     UpdateManifest(PathBuf, Vec<Update>),
 }
@@ -132,6 +136,9 @@ impl Action {
                 names.sync_dir(parent(&path))?;
             }
             Action::RestoreFolder { root, partition, id } => restore_folder(backend, &root, &partition, id)?,
+            Action::RestoreNewFolders(root) => {
+                _ = restore_new_folders(backend, &DirSnapshot::read(backend, &root)?)?
+            }
             Action::UpdateManifest(root, updates) => manifest::apply(shared, &root, updates)?,
             Action::Delete(paths) => {
                 paths.iter().try_for_each(|path| names.remove(path).map(drop))?;

@@ -15,6 +15,7 @@ use kseg_log::internal::files::{
     Change, Manifest, ManifestWriter, PartitionClaim, STORE_DEFAULTS, SavedConfig, Stored, TopicClaim,
     Topics, file_limits, new_id, read_topic_id,
 };
+use kseg_log::internal::inspect::journal::Summary;
 use kseg_log::internal::inspect::{DirSnapshot, FolderState, LEFT_OVER, LossKind, left_over_in};
 use kseg_log::internal::own_files;
 use kseg_log::internal::own_files::{
@@ -48,6 +49,16 @@ pub(super) fn plan_directory(
 ) -> Result<Draft> {
     let root = scope.root.clone();
     let mut draft = Draft::default();
+
+    let awaited = snapshot.awaited_folders(backend);
+    for partition in &awaited {
+        draft.note(
+            StepKind::Rebuild,
+            &root.join(partition.to_string()),
+            "complete the folder of this new topic",
+        );
+    }
+    draft.actions.extend((!awaited.is_empty()).then(|| Action::RestoreNewFolders(root.clone())));
 
     let mut left_over = left_over_in_dir(backend, snapshot)?;
     for (folder, partition, _) in scope.partitions.iter().filter(|(.., kind)| *kind == DirKind::Current) {
@@ -87,7 +98,9 @@ pub(super) fn plan_folders(
 ) -> Result<Draft> {
     let root = scope.root.clone();
 
-    for partition in snapshot.partitions() {
+    let awaited = snapshot.awaited_folders(backend);
+
+    for partition in snapshot.partitions().filter(|partition| !awaited.contains(partition)) {
         if scope.single && scope.partitions.iter().all(|(_, selected, _)| selected != partition) {
             continue;
         }
@@ -141,6 +154,11 @@ fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft)
     let is_altered = snapshot.has_altered_topics() && (!losses.is_empty() || snapshot.topics().is_err());
     let unlisted = if is_altered || (manifest.is_store && Topics::is_unusable(backend, root)?) {
         Some(topics_of_folders(backend, snapshot)?)
+    } else if manifest.is_store && has_lost_frames(backend, snapshot)? {
+        // Those frames can have been all that knew a new topic.
+        let mut found = topics_of_folders(backend, snapshot)?;
+        found.0.retain(|name, topic| !topics.0.contains_key(name) && !manifest.deleted.contains(&topic.id));
+        Some(found)
     } else {
         None
     };
@@ -166,6 +184,11 @@ fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft)
         format!("restore the ids and settings of these topics from the manifest: {}", names.join(", "));
     topics.0.retain(|_, topic| topic.id.is_reserved() || !stale.contains(&topic.id));
     topics.0.extend(restored);
+    for (name, topic) in snapshot.journalled_topics().0 {
+        if !manifest.topics.contains_key(&name) && !stale.contains(&topic.id) {
+            topics.0.entry(name).or_insert(topic);
+        }
+    }
     for (name, topic) in unlisted.into_iter().flat_map(|unlisted| unlisted.0) {
         if !topics.0.contains_key(&name) && !stale.contains(&topic.id) {
             let message = format!(
@@ -185,6 +208,12 @@ fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft)
         draft.actions.push(Action::Replace(changes, Vec::new()));
     }
     Ok(topics)
+}
+
+fn has_lost_frames(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<bool> {
+    let is_damaged = Summary::of(backend, snapshot.root())
+        .is_ok_and(|found| found.is_some_and(|it| !it.damage.is_empty()));
+    Ok(!snapshot.is_closed() && (is_damaged || snapshot.journal_loss(backend)?.is_some()))
 }
 
 /// Returns the ids of the topics that have folders.

@@ -3,10 +3,13 @@
 //! Each partition with records that had not reached their segment gets K090. A torn or missing tail that the journal
 //! restores gets no other finding, and the indexes of that segment are checked only after the replay.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 use kseg_io_backends::Backend;
+use kseg_log::internal::files::dir_lock::is_locked;
 use kseg_log::internal::files::has_broker_files;
+use kseg_log::internal::inspect::DirSnapshot;
 use kseg_log::internal::inspect::journal::{Missing, PendingFile, Summary, locate};
 use kseg_log::internal::inspect::only_in_journal;
 use kseg_segment::{FileKind, parse_file_name};
@@ -45,6 +48,27 @@ pub(super) fn lost_folders(backend: &dyn Backend, root: &Path, report: &mut Repo
                 .covering(offsets.start.get()..offsets.end.get()),
         );
     }
+}
+
+/// Reports the folders that the next open completes, in place of the findings about them so far, and returns them.
+pub(super) fn awaited_folders(
+    backend: &dyn Backend,
+    snapshot: &DirSnapshot,
+    report: &mut Report,
+) -> BTreeSet<PathBuf> {
+    let root = snapshot.root();
+    let awaited = snapshot.awaited_folders(backend).into_iter();
+    let folders = BTreeSet::from_iter(awaited.map(|partition| root.join(partition.to_string())));
+    report.retain(|finding| !folders.contains(&finding.path));
+
+    if !is_locked(backend.names(), root) {
+        let message = format!(
+            "this new topic is only in the journal; to replay it, run `kseg repair {} --write`",
+            root.display()
+        );
+        folders.iter().for_each(|folder| report.add(Finding::new(Problem::ReplayNeeded, folder, &message)));
+    }
+    folders
 }
 
 /// Reports the records of `folder` that wait for a replay, and removes the findings that the replay fixes.

@@ -236,9 +236,12 @@ impl<'a> Verifier<'a> {
         }
         journal::lost_folders(self.backend, dir, &mut report);
         manifest::directory(self.backend, snapshot, &mut report);
+        let awaited = journal::awaited_folders(self.backend, snapshot, &mut report);
 
         folders.retain(|folder| {
-            folder.state == FolderState::Present && matches!(folder.kind, DirKind::Current | DirKind::Future)
+            folder.state == FolderState::Present
+                && matches!(folder.kind, DirKind::Current | DirKind::Future)
+                && !awaited.contains(&folder.path)
         });
         let folders: Vec<_> = folders.into_iter().map(|folder| folder.path).collect();
         Ok(self.partitions(&folders, &directory, report))

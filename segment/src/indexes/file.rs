@@ -58,6 +58,8 @@ pub(crate) struct LazyIndex<K> {
     is_deferred: bool,
     /// The start of the last block at the open, unless an earlier entry may have changed since.
     unchanged_len: Option<usize>,
+    /// Whether the file was created by the open. Only its first entry may then lag, because a resume point needs the others.
+    is_new: bool,
     /// Whether the file may have changed since the segment was opened. The index lock orders it.
     changed: AtomicBool,
     /// The modification time that the file had when it was last opened.
@@ -169,6 +171,7 @@ impl<K: Kind> LazyIndex<K> {
             expects_new_file: false,
             is_deferred: false,
             unchanged_len: None,
+            is_new: false,
             changed,
             modified: None,
             syncs: SyncGuard::default(),
@@ -200,6 +203,7 @@ impl<K: Kind> LazyIndex<K> {
     /// Returns whether all changes since the open are in the last block. The next open checks that block.
     pub(crate) fn has_changed_only_last_block(&self) -> bool {
         self.unchanged_len == Some(last_block(self.used()).start)
+            && !(self.is_new && self.used() > K::ENTRY_LEN)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -257,7 +261,11 @@ impl<K: Kind> LazyIndex<K> {
         if std::mem::take(&mut self.expects_new_file) {
             match self.create(size_max, true) {
                 Err(error) if is_taken(&error) => {}
-                created => return created.map(|()| false),
+                created => {
+                    self.is_new = self.needs_file && !self.has_changed();
+                    self.unchanged_len = self.is_new.then_some(0);
+                    return created.map(|()| false);
+                }
             }
         }
 

@@ -383,7 +383,7 @@ impl StoreBuilder {
         let is_undisturbed = shared.catalog.dir.was_undisturbed();
         let has = |name: &str| entries.iter().any(|entry| entry.name == name);
 
-        shared.catalog.reserve.start(shared.catalog.partition_count(), !is_undisturbed);
+        shared.catalog.reserve.start(shared.catalog.partitions_with_spares(), !is_undisturbed);
         shared.positions.try_restore(&shared.catalog);
         shared.positions.drain_if_space(&shared.catalog)?;
         let source = backup::OpenStore::new(&shared);

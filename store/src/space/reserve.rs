@@ -5,7 +5,8 @@
 //! If an existing file must grow, it removes spares and retries. Appends fail until the reserve is complete again.
 //!
 //! A complete reserve has 640 KiB in 40 files, plus 8 KiB in two files per partition, plus 32 KiB for each 16 KiB of
-//! positions. A backup can omit these files.
+//! positions. Beyond eight, a topic with one partition gets its two from maintenance, once it has reached 64 KiB or rolled.
+//! A backup can omit these files.
 
 mod backend;
 #[cfg(test)]
@@ -119,7 +120,7 @@ struct Spares {
     restored: usize,
     /// Whether the store accepts appends. While it opens or closes, every thread may use the reserve.
     serving: bool,
-    /// Whether the store has begun to load its topics. The repair and the replay before that may take every spare.
+    /// Whether the store has begun to load its topics. The replay before that may take every spare for a segment.
     is_loading: bool,
     /// Whether another process took the space that was last released. A call then gets one attempt, to save spares.
     is_contended: bool,
@@ -421,7 +422,12 @@ impl Reserve {
         }
 
         let spares = self.spares.lock();
-        let is_withheld = spares.is_loading && spares.present.len() <= ESSENTIAL && starts_partition(path);
+        let is_of_segment = path.file_stem().is_some_and(|stem| stem == "00000000000000000000");
+        let is_for_replay = !spares.is_loading && is_of_segment;
+        // While the store opens, the indexes of a first segment count as that segment.
+        let is_index = spares.target == 0 && is_of_segment && starts_partition(&path.with_extension("log"));
+        let is_withheld =
+            !is_for_replay && spares.present.len() <= ESSENTIAL && (is_index || starts_partition(path));
         !spares.serving && !is_withheld
     }
 

@@ -12,10 +12,11 @@ use std::sync::Arc;
 use kseg_cleaner::internal::Waiting;
 use kseg_format::Uuid;
 use kseg_io_backends::Entry;
-use kseg_io_backends::internal::as_background;
+use kseg_io_backends::internal::{as_background, filling_new_dirs};
 use kseg_log::directory::{LoadOptions, Topic as TopicEntry};
 use kseg_log::internal::own_files::deletion_marker;
-use kseg_log::internal::store::{StoreDir, sync_folders};
+use kseg_log::internal::store::ClosedLog;
+use kseg_log::internal::store::StoreDir;
 use kseg_log::runtime::Scheduler;
 use kseg_log::{Log, LogConfig, TopicPartition};
 
@@ -38,6 +39,10 @@ use crate::{Backend, Durability, Error, Result, TopicConfig};
 pub(crate) const EXTRA_FOLDER: &str = "the topic has fewer partitions, so the store does not read this folder, and \
                                        deletes it with the topic; if it is a copy, move it out of the store";
 
+/// The size below which a topic with one partition and one segment is tiny. It expires without a block of the reserve.
+const TINY_BYTES: u64 = 64 << 10;
+/// The number of tiny topics that add to the reserve.
+const TINY_TOPICS_MAX: usize = 8;
 /// The number of threads that open logs. They mostly wait for the device.
 pub(crate) const LOAD_THREADS: usize = 8;
 
@@ -266,7 +271,7 @@ impl Catalog {
             Some(topic) => topic,
             None => match self.dir.topic(name)? {
                 Some(entry) => self.load_dormant(name, &entry)?,
-                None => return self.create(name, config),
+                None => return filling_new_dirs(|| self.create(name, config)),
             },
         };
         config.partition_count(name, Some(topic.partitioner.count()))?;
@@ -300,12 +305,15 @@ impl Catalog {
         let keep_forever = Settings::from([("retention.ms".to_owned(), "-1".to_owned())]);
         let settings = config.merge(name, keep_forever, || self.compacts(name))?;
         let count = config.partition_count(name, None)?;
-        let grown = self.reserve.resize(self.partition_count() + count.unsigned_abs() as usize);
+        let grown = match count {
+            1 if self.topics.lock().open.len() >= TINY_TOPICS_MAX => self.reserve.refill(),
+            _ => self.reserve.resize(self.partitions_with_spares() + count.unsigned_abs() as usize),
+        };
         let created = grown.map_err(Error::storage).and_then(|()| {
-            let entry = self.dir.create_topic(name, count, pairs(&settings))?;
+            let entry = self.dir.create_absent_topic(name, count, pairs(&settings))?;
             let topic = self.open_topic(name, &entry, &Untouched::new())?;
             // Without a segment, read-only readers would miss journalled records.
-            sync_folders(topic.logs())?;
+            self.dir.sync_new_folders(name, topic.logs())?;
             Ok(self.publish(topic))
         });
         // A topic that exceeds the disk or the file descriptor limit would also make every later open fail.
@@ -359,8 +367,32 @@ impl Catalog {
     }
 
     /// Adapts the reserve to the partitions. An append reports it if the reserve stays short.
-    fn fit_reserve(&self) {
-        let _ = self.reserve.resize(self.partition_count());
+    pub(crate) fn fit_reserve(&self) {
+        let _ = self.reserve.resize(self.partitions_with_spares());
+    }
+
+    /// Returns the number of partitions that have their own spares.
+    pub(crate) fn partitions_with_spares(&self) -> usize {
+        let of_closed = |log: &ClosedLog| (log.size, log.segments as usize);
+        let of_slot = |slot: &PartitionSlot| match slot.queue().map(|queue| queue.log()) {
+            Some(log) => (log.size() + log.tail_size(), log.segment_count()),
+            None => of_closed(&slot.closed),
+        };
+
+        let topics = self.topics.lock();
+        let open =
+            topics.open.values().map(|topic| (topic.slots.len(), topic.slots.values().next().map(of_slot)));
+        let dormant =
+            topics.dormant.values().map(|topic| (topic.logs.len(), topic.logs.first().map(of_closed)));
+
+        let (mut tiny, mut others) = (0, 0);
+        for topic in open.chain(dormant) {
+            match topic {
+                (1, Some((..TINY_BYTES, ..=1))) => tiny += 1,
+                (partitions, _) => others += partitions,
+            }
+        }
+        others + TINY_TOPICS_MAX.min(tiny)
     }
 
     /// Ignores a full disk, for work that can be done later or left out.

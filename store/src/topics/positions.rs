@@ -159,7 +159,8 @@ impl Positions {
         let exists = self.saved.lock().as_ref().is_ok_and(|saved| saved.contains_key(&key));
         // The reserve has grown with the existing positions, unless the disk was full by then.
         let is_covered = exists && catalog.reserve.can_extend_positions();
-        let size_max = if is_covered { usize::MAX } else { Overflow::size_max(catalog.partition_count()) };
+        let size_max =
+            if is_covered { usize::MAX } else { Overflow::size_max(catalog.partitions_with_spares()) };
         self.overflow.save(key, offset, size_max)
     }
 

@@ -296,6 +296,7 @@ impl Maintenance {
         if work == Work::All {
             state.catch_up = None;
             while self.catalog.reserve.restore_blocks() {}
+            self.catalog.fit_reserve();
             errors.extend(self.catalog.finish_deletions().err());
             errors.extend(self.catalog.resume_repairs());
         }

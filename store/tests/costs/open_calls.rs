@@ -66,7 +66,13 @@ fn count(topics: u32, partitions: u32) -> Counts {
 #[test]
 fn the_calls_of_a_short_program_do_not_grow_with_the_topics() {
     let expected = [
-        ("open", 22, 0), ("first append", 15, 1), ("close", 18, 1), ("first read", 11, 0), ("close without a change", 5, 0), ("new topic", 35, 7),
+        ("open", 22, 0),
+        ("first append", 15, 1),
+        ("close", 17, 1),
+        ("first read", 11, 0),
+        ("close without a change", 5, 0),
+        // Two of these are small files that are written without a sync.
+        ("new topic", 16, 3),
     ];
 
     assert_eq!(count(70, 1), expected);
@@ -82,7 +88,7 @@ fn the_calls_of_a_short_program_do_not_grow_with_the_partitions() {
 fn an_unused_topic_of_a_small_store_costs_no_sync() {
     let syncs = |topics| Vec::from_iter(count(topics, 1).into_iter().map(|(.., syncs)| syncs));
 
-    assert_eq!([syncs(10), syncs(60)], [[0, 1, 1, 0, 0, 7]; 2]);
+    assert_eq!([syncs(10), syncs(60)], [[0, 1, 1, 0, 0, 3]; 2]);
 }
 
 #[test]

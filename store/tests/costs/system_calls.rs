@@ -102,6 +102,10 @@ fn shortest(runs: Vec<Trace>) -> Trace {
     runs.into_iter().min_by_key(|run| run.0.len()).expect("a run is counted")
 }
 
+fn is_thread_call(call: &str) -> bool {
+    THREAD_CALLS.iter().any(|name| call.contains(&format!(" {name}(")))
+}
+
 fn append_to_log(path: &Path) {
     let log = Log::open(path).unwrap();
     log.append_record(None, Some(&VALUE)).unwrap();
@@ -184,7 +188,6 @@ fn a_short_run_of_any_store_stays_within_its_budget() {
 
     let Some(mut runs) = runs else { return };
     // A run that takes a second starts its threads.
-    let is_thread_call = |call: &String| THREAD_CALLS.iter().any(|name| call.contains(&format!(" {name}(")));
     for run in &mut runs {
         run.0.retain(|call| !is_thread_call(call));
     }
@@ -194,6 +197,30 @@ fn a_short_run_of_any_store_stays_within_its_budget() {
         shortest(runs.by_ref().take(RUNS).collect()).assert_within(1, 2, 120);
         shortest(runs.by_ref().take(RUNS).collect()).assert_within(1, 0, 80);
     }
+}
+
+#[test]
+fn a_new_topic_stays_within_its_budget() {
+    const TOPICS: usize = 200;
+
+    let runs = trace(|folder| {
+        let path = folder.join("store");
+        append_to_store(&path);
+        let store = open_store(&path);
+        counted(|| {
+            for topic in 0..TOPICS {
+                let topic = store.topic(&format!("new{topic}")).unwrap();
+                topic.append(Record::new(VALUE)).unwrap().wait().unwrap();
+            }
+            store.close().unwrap();
+        });
+    });
+    let Some(mut topics) = runs.map(shortest) else { return };
+    // A pool reads the limit on descriptors before it starts a thread.
+    topics.0.retain(|call| !is_thread_call(call) && !call.contains(" prlimit64("));
+
+    // The shared files of the close count as four more.
+    topics.assert_within(TOPICS + 4, 5, 50);
 }
 
 #[test]
@@ -222,8 +249,7 @@ fn a_roll_stays_within_its_budget() {
 
     // These calls depend on the machine's load: a timer syncs and reopens that file once a second, and idle threads end.
     let is_of_timer = |call: &str| call.contains("kseg-state>") && !call.contains(" pwrite64(");
-    let is_of_thread = |call: &str| THREAD_CALLS.iter().any(|name| call.contains(&format!(" {name}(")));
-    rolls.0.retain(|call| !is_of_timer(call) && !is_of_thread(call));
+    rolls.0.retain(|call| !is_of_timer(call) && !is_thread_call(call));
 
     // The close and the indexes of the first roll count as two more.
     rolls.assert_within(ROLLS + 2, 4, 40 + APPENDS);

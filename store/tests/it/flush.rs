@@ -296,7 +296,7 @@ fn a_dropped_flush_leaves_lost_records_to_the_next_one() {
         let fixture = Fixture::new();
         let failing = fixture.topic("a", 1, Durability::Buffered);
         let slow = fixture.topic("b", 1, Durability::Buffered);
-        fixture.faulty.inject(Fault::on(Call::Write).under("/data/a-0").error(Fault::ENOSPC));
+        fixture.faulty.inject(Fault::on(Call::Write).under("/data/a-0").role("log").error(Fault::ENOSPC));
         fixture
             .faulty
             .inject(Fault::on(Call::Flush).under("/data/b-0").late(std::time::Duration::from_millis(200)));

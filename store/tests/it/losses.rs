@@ -315,7 +315,9 @@ fn trimming_and_truncating_cause_no_alarm() {
             trim.plan("/data/t-0".as_ref()).unwrap().apply().unwrap();
             if !updates_manifest {
                 // An earlier release left only the leader epochs as evidence.
-                disk.names().write("/data/t-0/leader-epoch-checkpoint".as_ref(), b"0\n1\n0 1\n", true).unwrap();
+                disk.names()
+                    .write("/data/t-0/leader-epoch-checkpoint".as_ref(), b"0\n1\n0 1\n", true)
+                    .unwrap();
                 disk.names().write(MANIFEST.as_ref(), &stale, true).unwrap();
             }
             assert!(is_healthy(&disk));

@@ -29,6 +29,13 @@ fn with_topics(backend: Arc<dyn Backend>, count: usize) -> Store {
     store
 }
 
+/// Returns a store without a journal, which logs the changes of its topics in a file of their own.
+fn with_logged_topics(backend: Arc<dyn Backend>) -> Store {
+    let store = builder(backend).journal_size(0).open("/data").unwrap();
+    (0..MANY).for_each(|index| drop(store.topic(&name(index)).unwrap()));
+    store
+}
+
 fn read_file(backend: &dyn Backend, path: &str) -> Option<Vec<u8>> {
     backend.names().read(path.as_ref(), 1 << 30).unwrap()
 }
@@ -278,18 +285,24 @@ fn changing_a_topic_costs_the_same_in_a_larger_store() {
             let calls = tallies.values().map(|tally| tally.calls).sum::<u64>();
             (calls, tallies.values().map(|tally| tally.bytes).sum::<u64>())
         });
-        // The sequence numbers of two logged changes have one more digit.
-        assert_eq!((small.0, small.1 + 2), large);
+        // The sequence numbers of two changes can have one more digit, in the manifest and in the journal.
+        assert_eq!(small.0, large.0);
+        assert!((small.1..=small.1 + 4).contains(&large.1), "{small:?} {large:?}");
     });
 }
 
 #[test]
 fn every_reader_sees_logged_changes_and_a_close_merges_them() {
+    check_readers_of_changes(true);
+    check_readers_of_changes(false);
+}
+
+fn check_readers_of_changes(has_journal: bool) {
     let disk = Arc::new(PowerLoss::new());
-    let store = with_topics(disk.clone(), MANY);
+    let store = if has_journal { with_topics(disk.clone(), MANY) } else { with_logged_topics(disk.clone()) };
     store.topic_with(&name(MANY - 1), TopicConfig::new().compacted(true)).unwrap();
     store.delete_topic(&name(0)).unwrap();
-    assert!(read_file(&*disk, CHANGES).is_some());
+    assert_eq!(read_file(&*disk, CHANGES).is_none(), has_journal);
     let check = |backend: Arc<dyn Backend>| {
         let resolver = ConfigResolver::read(&*backend, "/data".as_ref(), &ConfigSources::default()).unwrap();
         assert!(resolver.topic(&name(MANY - 1)).effective().cleanup_policy.compact);
@@ -347,7 +360,7 @@ fn topic_changes_survive_power_loss_at_every_call() {
 #[test]
 fn an_interrupted_merge_loses_no_change() {
     let base = Arc::new(simulated_disk());
-    let store = with_topics(base.clone(), MANY);
+    let store = with_logged_topics(base.clone());
     store.delete_topic(&name(0)).unwrap();
     let open_dir = |disk| LogDir::open_replica("/data", LogDirOptions::new(disk));
     sweep_copies(&base.after(Loss::Everything), 1, |disk, call| {
@@ -369,7 +382,7 @@ fn an_interrupted_merge_loses_no_change() {
 #[test]
 fn a_torn_change_is_ignored_and_a_damaged_one_is_refused() {
     let disk = Arc::new(PowerLoss::new());
-    let store = with_topics(disk.clone(), MANY);
+    let store = with_logged_topics(disk.clone());
     let reopen = |change: fn(&mut Vec<u8>)| {
         let (after, mut bytes) =
             (Arc::new(disk.after(Loss::Everything)), read_file(&*disk, CHANGES).unwrap());
@@ -385,13 +398,13 @@ fn a_torn_change_is_ignored_and_a_damaged_one_is_refused() {
 #[test]
 fn changes_stay_logged_while_the_topics_file_does_not_fit() {
     let disk = Arc::new(PowerLoss::new());
-    let _crashed = with_topics(disk.clone(), MANY);
+    let _crashed = with_logged_topics(disk.clone());
     let faulty = Arc::new(Faulty::new(Arc::new(disk.after(Loss::Everything))));
     for path in ["/data/kseg-topics.json", "/data/kseg-topics.json.tmp"] {
         faulty.inject(Fault::on(Call::WriteFile).under(path).always().error(Fault::ENOSPC));
         faulty.inject(Fault::on(Call::Replace).under(path).always().error(Fault::ENOSPC));
     }
-    let store = open(faulty.clone());
+    let store = builder(faulty.clone()).journal_size(0).open("/data").unwrap();
     store.delete_topic(&name(0)).unwrap();
     store.close().unwrap();
     assert!(faulty.fired() > 0 && read_file(&*faulty, CHANGES).is_some());

@@ -105,6 +105,7 @@ fn without_space(store: &Store, faulty: &Faulty) -> Partition {
     let partition = first(store, "t", TopicConfig::new());
     (0..3).for_each(|_| append(&partition, 0));
     partition.save_position("c", 0).unwrap();
+    store.flush_to_segments().unwrap();
     for path in ["/data/__kseg_positions-0", "/data/kseg-journal.0", "/data/kseg-journal.1"] {
         faulty.inject(Fault::on(Call::Write).under(path).always().error(Fault::ENOSPC));
     }

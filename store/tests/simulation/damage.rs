@@ -222,6 +222,35 @@ impl Run {
         if let Err(error) = apply(&*disk, &path, &bytes, harm) {
             self.note(format_args!("  the damage may be incomplete: {error}"));
         }
+        self.note_lost_topics();
+    }
+
+    /// Notes whether the journal is damaged, and was the only file that had the entry of a topic.
+    pub(crate) fn note_lost_topics(&self) {
+        let oracle = self.oracle.get();
+        let journals = Vec::from_iter(oracle.damage.iter().filter(|damage| damage.target == Target::Journal));
+        let has =
+            |bytes: &[u8], text: &str| bytes.windows(text.len()).any(|window| window == text.as_bytes());
+        let positions = POSITIONS_FOLDER.trim_end_matches("-0");
+
+        let mut topics =
+            Vec::from_iter(oracle.topic_ids().filter(|&(.., exists)| exists).map(|(id, ..)| id.to_owned()));
+        topics.extend(
+            journals.iter().any(|damage| has(&damage.original, positions)).then(|| positions.to_owned()),
+        );
+        let is_of_list = |damage: &Damage| damage.path.file_stem().is_some_and(|stem| stem == "kseg-topics");
+        let is_cause = !journals.is_empty() && !oracle.damage.iter().any(is_of_list);
+        drop(oracle);
+        if !is_cause {
+            return;
+        }
+
+        let read = |name| self.disk().names().read(&Path::new(ROOT).join(name), u64::MAX).ok().flatten();
+        let files = Vec::from_iter(
+            ["kseg-topics.json", "kseg-topics.changes", "kseg-manifest"].into_iter().filter_map(read),
+        );
+        let is_lost = topics.iter().any(|topic| !files.iter().any(|file| has(file, topic)));
+        self.host.get().circumstances.has_lost_new_topic |= is_lost;
     }
 
     /// Removes both files of a crashed store's journal, and perhaps its manifest. `all` are the store's files.
@@ -304,9 +333,21 @@ impl Run {
             }
         }
 
+        // It can also remove all folders of a new topic. The model knows every id except that of the positions.
+        let has_positions = topics.iter().any(|(_, name)| POSITIONS_FOLDER.starts_with(name.as_str()));
+        let name_of = |id| {
+            let found = topics.iter().find(|(found, _)| *found == id).map(|(_, name)| name.clone());
+            found.or_else(|| {
+                match self.oracle.get().topic_ids().find(|(known, ..)| *known == id.to_string()) {
+                    Some((_, name, exists)) => exists.then(|| name.to_owned()),
+                    None => (!has_positions).then(|| POSITIONS_FOLDER.trim_end_matches("-0").to_owned()),
+                }
+            })
+        };
+
         let mut extents = Vec::new();
         for chunk in frames.iter().filter(is_hit).flat_map(|frame| &frame.chunks) {
-            if let Some((_, name)) = topics.iter().find(|(id, _)| *id == chunk.topic_id) {
+            if let Some(name) = name_of(chunk.topic_id) {
                 extents.push(Extent {
                     folder: format!("{name}-{}", chunk.partition),
                     offsets: chunk.offsets.clone(),

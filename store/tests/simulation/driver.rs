@@ -125,6 +125,7 @@ impl Driver {
         run.oracle.get().repairs_itself = repairs_itself;
         run.oracle.get().may_accept_losses |= repairs_itself;
         run.note(format_args!("open with a journal of {journal_size} bytes"));
+        run.note_lost_topics();
 
         let options = Store::builder()
             .custom_backend(run.start_writer())

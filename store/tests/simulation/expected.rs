@@ -36,6 +36,7 @@ pub(crate) enum Expected {
     LostPositionReport,
     ChangedIdTakenForNewTopic,
     TornWriteKept,
+    NewTopicLost,
 }
 
 /// The events that can cause a known failure, since the store was last healthy.
@@ -48,6 +49,8 @@ pub(crate) struct Circumstances {
     pub(crate) has_lost_power: bool,
     /// Whether the disk was full during a recovery after a power loss.
     has_recovered_on_full_disk: bool,
+    /// Whether the journal was damaged while no other file had the entry of a topic.
+    pub(crate) has_lost_new_topic: bool,
 }
 
 impl Circumstances {

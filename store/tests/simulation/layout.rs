@@ -10,6 +10,7 @@ const FRAME_HEADER: u64 = 32;
 const CHUNK_HEADER: u64 = 40;
 /// The length field of a chunk that is a deletion.
 const DELETION: u64 = u32::MAX as u64;
+const NEW_TOPIC: u64 = DELETION - 2;
 
 #[derive(Clone)]
 pub(crate) struct Batch {
@@ -89,6 +90,9 @@ fn chunks(file: &[u8], payload: Range<u64>) -> Vec<Chunk> {
 
         while at + CHUNK_HEADER <= entry {
             let len = number(file, at + 36, 4);
+            if len == NEW_TOPIC {
+                break;
+            }
             found.push(Chunk {
                 topic_id: Uuid::from_bytes(*file[at as usize..].first_chunk().unwrap()),
                 partition: number(file, at + 16, 4),

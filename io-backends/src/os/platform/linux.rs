@@ -71,23 +71,26 @@ pub(crate) fn attributes(at: &Located<'_>, link: Link) -> io::Result<Attributes>
 
 /// Returns the names and types in a directory that has not been read yet, without `.` and `..`.
 pub(crate) fn list(dir: &File) -> io::Result<Vec<(OsString, FileType)>> {
-    // One call returns about 25,000 entries. Only the pages that it fills take memory.
-    let mut buffer = Vec::with_capacity(1 << 20);
-    let mut reader = RawDir::new(dir, buffer.spare_capacity_mut());
+    const FEW: usize = 128;
 
     let mut entries = Vec::new();
-    while let Some(entry) = reader.next() {
-        let entry = match entry {
-            // The directory has been removed.
-            Err(Errno::NOENT) => break,
-            Err(Errno::INTR) => continue,
-            entry => entry?,
-        };
-        if ![c".", c".."].contains(&entry.file_name()) {
-            entries.push((OsStr::from_bytes(entry.file_name().to_bytes()).to_owned(), entry.file_type()));
+    // The large buffer takes about 25,000 entries. It would fragment the heap if each partition's folder got one.
+    for bytes in [8 << 10, 1 << 20] {
+        let mut buffer = Vec::with_capacity(bytes);
+        let mut reader = RawDir::new(dir, buffer.spare_capacity_mut());
+        while bytes > 8 << 10 || entries.len() < FEW || !reader.is_buffer_empty() {
+            let entry = match reader.next() {
+                // The directory has ended, or has been removed.
+                None | Some(Err(Errno::NOENT)) => return Ok(entries),
+                Some(Err(Errno::INTR)) => continue,
+                Some(entry) => entry?,
+            };
+            if ![c".", c".."].contains(&entry.file_name()) {
+                entries.push((OsStr::from_bytes(entry.file_name().to_bytes()).to_owned(), entry.file_type()));
+            }
         }
     }
-    Ok(entries)
+    unreachable!("the large buffer is used until the directory ends")
 }
 
 fn system_time(time: StatxTimestamp) -> Option<SystemTime> {

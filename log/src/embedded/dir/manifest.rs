@@ -13,6 +13,7 @@ use kseg_segment::{FileKind, Suffix, file_name};
 use crate::embedded::dir_shared::resume::ClosedLog;
 use crate::embedded::journal::claim::After;
 use crate::error::{Error, Result};
+use crate::files::config::topic_lines::TopicLines;
 use crate::files::legacy;
 use crate::files::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
 use crate::files::parked;
@@ -174,6 +175,7 @@ impl DirInner {
             return Ok(());
         }
 
+        self.sync_new_folders(config)?;
         let ConfigResolver { topics, change_log, saved, .. } = config;
         change_log.rewrite_if_space(backend, &self.path, topics, saved)
     }
@@ -238,15 +240,23 @@ impl DirInner {
         }
 
         let log = &config.change_log;
-        manifest.record([Change::OutdatedTopics(log.has_lines().then(|| log.checksum()))]);
+        let listed = (!log.is_journalled()).then(|| Change::TopicLines(TopicLines::default()));
+        manifest.record(
+            listed.into_iter().chain([Change::OutdatedTopics(log.has_lines().then(|| log.checksum()))]),
+        );
         for name in names {
             let current = config.topics.0.get(name);
             let claimed = manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id));
             if claimed.is_some() && claimed != current.map(|topic| topic.id) {
                 manifest.record([Change::DeleteTopic(name.clone())]);
             }
-            manifest
-                .record(current.map(|topic| Change::Topic(name.clone(), TopicClaim::Exact(topic.clone()))));
+            let claim = current.map(|topic| Change::Topic(name.clone(), TopicClaim::Exact(topic.clone())));
+            // The manifest has the line of such a topic.
+            if claimed.is_none() && log.created.contains(name) {
+                manifest.record_later(claim)
+            } else {
+                manifest.record(claim)
+            }
         }
     }
 

@@ -190,7 +190,8 @@ impl StoreFiles {
         let was_live_copy = snapshot.state() == DirState::CopyOfOpen;
         let (identity, modified) = (snapshot.identity(), snapshot.modified_ns());
         let is_parked = |entry: &Entry| entry.name.as_encoded_bytes().starts_with(PENDING_PREFIX.as_bytes());
-        let may_have_parked = kept.is_none() || snapshot.entries().unwrap_or_default().iter().any(is_parked);
+        let may_have_parked = (had_journal && !snapshot.has_spent_journal)
+            || snapshot.entries().unwrap_or_default().iter().any(is_parked);
         let (manifest_file, kept_journal) = kept.map(|kept| (kept.manifest, kept.journal)).unzip();
         let was_undisturbed = snapshot.is_undisturbed();
         let DirSnapshot { has_spent_journal, may_have_had_journal, .. } = snapshot;
@@ -234,6 +235,7 @@ impl StoreFiles {
             journal,
             resume_size: Mutex::new(0),
             untouched: Mutex::default(),
+            new_folders: Mutex::default(),
             compared: Mutex::default(),
             left_over: Mutex::default(),
             postponed: Mutex::default(),

@@ -312,6 +312,10 @@ impl DirInner {
         }
 
         let losses = std::mem::take(&mut *replay.losses.lock());
+        match self.list_journalled_topics() {
+            Err(error) if error.is_disk_full() && !losses.skipped => self.store.journal.keep_replayed(),
+            listed => listed.inspect_err(|_| replay.abandon())?,
+        }
         if self.store.journal.has_replayed() {
             return Ok(losses);
         }
@@ -442,6 +446,10 @@ impl Replay<'_> {
                     OnDamage::Refuse | OnDamage::Repair(_) => Err(refusal(&self.dir.path, detail)),
                 };
             };
+            if chunk.kind == ChunkKind::Topics {
+                continue;
+            }
+
             let key = (chunk.topic_id, chunk.partition);
             if !self.targets.contains_key(&key) && self.absent.insert(key) {
                 self.resolve_absent(chunk.topic_id, chunk.partition)?;

@@ -7,18 +7,19 @@
 //! - 30 seconds after an append
 //! - In `Store::run_maintenance`, and at a clean shutdown
 //!
-//! When a store with more than 8 partitions shuts down, it saves the offsets of each partition, and a checksum of the
+//! When a store with several partitions shuts down, it saves the offsets of each partition, and a checksum of the
 //! file names and sizes in its folder. The next open leaves a partition closed in these cases:
 //!
 //! - The last shutdown was clean, the folder exists, the directory is not a copy, and no broker or repair has opened it since.
-//!   The folder is not read.
-//! - Otherwise, the names and sizes in its folder are unchanged.
+//!   The folder is not read. With up to 8 partitions, the segments must have their sizes, and be older than the close.
+//! - Otherwise, the store has more than 8 partitions, and the names and sizes in the folder are unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
-use kseg_format::{TopicPartition, crc32c_append};
+use kseg_format::checkpoint::checkpoint_files::{LEADER_EPOCHS, RECOVERY_POINTS};
+use kseg_format::metadata_files::PartitionMetadata;
+use kseg_format::{Offset, TopicPartition, crc32c_append};
 use kseg_io_backends::internal::{JobClass, as_deferred};
 use kseg_segment::{FileKind, Suffix, file_name};
 
@@ -160,8 +161,9 @@ impl DirInner {
             {
                 return None;
             }
-            bytes.extend_from_slice(file.name.as_encoded_bytes());
-            bytes.extend_from_slice(&file.len.to_be_bytes());
+            if !file.name.to_str().is_some_and(is_checked_on_use) {
+                bytes.extend(row(file.name.as_encoded_bytes(), file.len));
+            }
             // This file is overwritten in place.
             if file.name == LOG_START {
                 let path = self.folder(partition).join(&file.name);
@@ -322,7 +324,8 @@ impl DirInner {
             // A wrong checksum only makes the next recovery open the log.
             let unchanged =
                 stored.filter(|(_, stored)| log.inner.is_unchanged() && *stored == ClosedLog::of(log));
-            Some((key, unchanged.or_else(|| Some((self.listing(partition)?, ClosedLog::of(log))))?))
+            let listing = || listing_of_new(log).or_else(|| self.listing(partition));
+            Some((key, unchanged.or_else(|| Some((listing()?, ClosedLog::of(log))))?))
         };
         // A log with foreign files is opened at once, so that each open warns about them.
         let lazy = logs.iter().filter(|(_, log)| is_lazy && log.load_report().unknown.is_empty());
@@ -340,4 +343,30 @@ impl DirInner {
         });
         changed.is_some()
     }
+}
+
+/// Returns whether the first use of a log checks or rebuilds this file, so that a listing can leave it out.
+fn is_checked_on_use(name: &str) -> bool {
+    [PartitionMetadata::FILE_NAME, LEADER_EPOCHS].contains(&name)
+        || name.ends_with(".index")
+        || name.ends_with(".timeindex")
+}
+
+fn row(name: &[u8], len: u64) -> Vec<u8> {
+    [name, &len.to_be_bytes()].concat()
+}
+
+/// Returns the checksum of the listing without any I/O, if this run has found the log empty and has not rolled it.
+fn listing_of_new(log: &Log) -> Option<u32> {
+    let segments = log.inner.segments();
+    let [segment] = segments.as_slice() else { return None };
+    let report = log.load_report();
+    let is_plain = log.inner.store.opened_end.load(Ordering::Relaxed) == 0
+        && !report.is_offloaded
+        && report.damaged_segments.is_empty()
+        && segment.base_offset() == Offset::ZERO
+        && log.log_start_offset() == Offset::ZERO;
+
+    let name = file_name(Offset::ZERO, FileKind::Log, Suffix::None);
+    is_plain.then(|| crc32c_append(0, &row(name.as_bytes(), segment.size())))
 }

@@ -82,6 +82,7 @@ impl SharedJournal {
             drop(self.applying.write());
             let spread_over = matches!(scope, Scope::SealedGradually).then_some(&*journal);
             let stalled = self.flush_touched(spread_over).map_err(Stop::Dir)?;
+            self.list_topics().map_err(Stop::Dir)?;
             first_error(stalled).map_err(Stop::Stalled)
         };
         let freed = match scope {

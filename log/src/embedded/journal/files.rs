@@ -67,7 +67,7 @@ impl SharedJournal {
     }
 
     /// Keeps the journal of a crashed run until its records are flushed.
-    pub(super) fn keep_replayed(&self) {
+    pub(crate) fn keep_replayed(&self) {
         let mut files = self.files.lock();
         assert!(!matches!(files.on_disk, OnDisk::Live(_)), "a replay precedes the first commit");
         files.on_disk = OnDisk::Replayed;
@@ -84,7 +84,7 @@ impl SharedJournal {
     }
 
     /// Returns the journal, creating it if necessary.
-    pub(super) fn open(&self) -> Result<Arc<Journal>> {
+    pub(crate) fn open(&self) -> Result<Arc<Journal>> {
         if let Some(journal) = self.created() {
             if self.is_oversized.load(Ordering::Relaxed) {
                 journal.limit_size(self.free_space() / DISK_PARTS);
@@ -244,6 +244,7 @@ impl SharedJournal {
             return Ok(());
         }
         first_error(self.flush_touched(None)?)?;
+        self.list_topics()?;
 
         let mut files = self.files.lock();
         if files.is_closed {

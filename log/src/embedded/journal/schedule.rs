@@ -115,6 +115,12 @@ impl SharedJournal {
 
     /// Records a commit and starts the tasks that it has made necessary. A scheduler may run them on this thread.
     pub(super) fn schedule_tasks(self: &Arc<Self>, journal: &Journal) {
+        let timing = self.schedule.lock().pace.admit();
+        self.claim_commit(timing);
+        self.schedule_checkpoints(journal);
+    }
+
+    pub(super) fn schedule_checkpoints(self: &Arc<Self>, journal: &Journal) {
         let for_syncs = self.touched.lock().len() as u64 * CHECKPOINT_BYTES_PER_LOG;
         let for_backups = self.shared.health.log_count() as u64 * CHECKPOINT_BYTES_PER_OPEN_LOG;
         let checkpoint_bytes = CHECKPOINT_BYTES + for_syncs.max(for_backups);
@@ -123,7 +129,6 @@ impl SharedJournal {
 
         let mut schedule = self.schedule.lock();
         schedule.checkpoint_bytes = checkpoint_bytes;
-        let timing = schedule.pace.admit();
         let arms = schedule.timer.is_none();
         let timer = schedule.timer.get_or_insert_default();
         timer.saw_commit = true;
@@ -132,7 +137,6 @@ impl SharedJournal {
         }
         drop(schedule);
 
-        self.claim_commit(timing);
         if recycles {
             self.spawn("journal-checkpoint", Self::recycle);
         }

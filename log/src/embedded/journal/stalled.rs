@@ -20,6 +20,7 @@ use super::schedule::Task;
 use crate::error::{Error, Result};
 use crate::files::chunk::{Chunk, ChunkKind};
 use crate::kafka::partition::Inner;
+use crate::sync::Ordering;
 
 /// The time between attempts to flush the stalled logs.
 const RETRY_MS: u64 = 2000;
@@ -102,11 +103,14 @@ impl SharedJournal {
     pub(super) fn retain_stalled(&self, journal: &Journal) -> Result<Vec<Stalled>, Stop> {
         let _applying = self.applying.write();
         let mut stalled = Vec::new();
-        journal.retain_appends(|| {
+        self.is_retaining.store(true, Ordering::Relaxed);
+        let retained = journal.retain_appends(|| {
+            self.list_topics().map_err(Stop::Dir)?;
             stalled = self.flush_touched(None).map_err(Stop::Dir)?;
             self.read_backlogs(&stalled).map(encode).map_err(Stop::Dir)
-        })?;
-        Ok(stalled)
+        });
+        self.is_retaining.store(false, Ordering::Relaxed);
+        retained.map(|()| stalled)
     }
 
     /// Reads the chunks back from the journal, because a log's tail lacks those that are written and not synced.

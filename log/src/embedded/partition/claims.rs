@@ -86,7 +86,16 @@ impl Claim {
             replacements: Vec::new(),
             truncating: None,
         };
-        self.replace(log, &claimed);
+        if claimed.end == Offset::ZERO && self.manifest.read(|manifest| !manifest.topic_lines.text.is_empty())
+        {
+            // The first commit writes the claim to a new topic's partition.
+            self.manifest.record_later([Change::Partition(
+                log.partition.clone(),
+                claimed.describe(log, &ALL_SEGMENTS),
+            )]);
+        } else {
+            self.replace(log, &claimed);
+        }
         *state = Some(claimed);
     }
 

@@ -6,6 +6,7 @@ use crate::embedded::dir::repairer::Repairer;
 use crate::error::Result;
 use crate::files::config::topics_file::Topic;
 use crate::kafka::dir::{LogDir, LogDirOptions, TopicSurvey};
+use crate::kafka::partition::flush_together::sync_folders_together;
 use crate::runtime::removals::Owner;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Entry, IoError};
@@ -84,6 +85,35 @@ impl StoreDir {
     /// Returns whether the store was closed, and its shared files were as that close had left them.
     pub fn was_undisturbed(&self) -> bool {
         self.inner.store.trusts_folders
+    }
+
+    /// Works like [`LogDir::create_topic`], after [`LogDir::topic`] has just found no folder of the topic.
+    pub fn create_absent_topic<'a>(
+        &self,
+        name: &str,
+        partitions: i32,
+        config: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<Topic> {
+        if self.inner.needs_listing(name) {
+            return self.create_topic(name, partitions, config);
+        }
+
+        let topic = Topic::new(name, partitions, config)?;
+        let similar = self.inner.config.lock().folder_topics_like(name);
+        self.inner.create_topic(name, &topic, &similar)?;
+        Ok(topic)
+    }
+
+    /// Makes the folders of the `logs` of a new topic durable, unless the journal can restore them.
+    pub fn sync_new_folders<'l>(
+        &self,
+        topic: &str,
+        logs: impl IntoIterator<Item = &'l StoreLog>,
+    ) -> Result<()> {
+        if self.inner.config.lock().change_log.created.contains(topic) {
+            return Ok(());
+        }
+        sync_folders_together(&Vec::from_iter(logs.into_iter().map(|log| &log.inner)))
     }
 
     /// Sets the memory limit of all tails, and the size limit of their combined batches. Call it before the first commit.

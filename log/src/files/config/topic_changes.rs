@@ -18,6 +18,7 @@
 //!
 //! The log avoids a rewrite of all topics for each change, which takes quadratic time.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
@@ -27,10 +28,11 @@ use serde::Deserialize;
 
 use super::saved::SavedConfig;
 use super::saved_change::SavedChange;
-use super::topics_file::{Entry, TOPICS, Topics, manifest_sequence};
+use super::topics_file::{Entry, TOPICS, Topic, Topics, manifest_sequence};
 use crate::error::{Error, Result};
 use crate::file_limits;
 use crate::files::checked_line::{checked, checked_lines, line};
+use crate::files::config::topic_lines::TopicLines;
 use crate::files::legacy;
 use crate::kafka::config::LogConfig;
 use crate::own_files;
@@ -46,6 +48,14 @@ const MERGED_PER_BYTE: u64 = 4;
 struct Line(Option<String>, Option<Entry>, #[serde(default)] SavedChange, #[serde(default)] Option<u64>);
 
 impl Line {
+    /// Parses a line of the journal.
+    fn new_topic(json: &[u8], defaults: &LogConfig) -> Result<(String, Topic), String> {
+        match serde_json::from_slice(json).map_err(|error| error.to_string())? {
+            Line(Some(name), Some(entry), ..) => entry.into_topic(&name, defaults).map(|topic| (name, topic)),
+            _ => Err("the name or the entry is missing".to_owned()),
+        }
+    }
+
     fn to_json(&self) -> String {
         let json = match self {
             Line(name, entry, saved, Some(sequence)) => {
@@ -72,6 +82,11 @@ fn take_room(room: &mut u64, json: &str, contents: impl FnOnce() -> Result<Vec<u
 pub(crate) struct ChangeLog {
     /// Whether the file may exist.
     exists: bool,
+
+    /// The base of the journal's latest lines, which must not apply to a later `kseg-topics.json` with the same bytes.
+    journal_base: Option<u32>,
+    /// The topics that only the journal's [lines](super::topic_lines) have created, before those of the file. Their folders may not be durable.
+    pub(crate) created: BTreeSet<String>,
     /// The length and number of its valid lines.
     len: u64,
     lines: usize,
@@ -100,6 +115,7 @@ impl ChangeLog {
     /// Also returns the changes to `kseg-config.json`.
     pub(super) fn apply(
         bytes: Option<&[u8]>,
+        journalled: &TopicLines,
         topics_file: Option<&[u8]>,
         topics: &mut Topics,
         dir: &Path,
@@ -113,6 +129,16 @@ impl ChangeLog {
             manifest_sequence: topics_file.and_then(manifest_sequence),
             ..ChangeLog::default()
         };
+        log.journal_base = (!journalled.text.is_empty()).then_some(journalled.base);
+        for json in checked_lines(journalled.for_file(topics_file)) {
+            let (name, topic) = Line::new_topic(json, defaults).map_err(|what| Error::Topics {
+                path: dir.join(TOPICS),
+                what: format!("a topic in the journal: {what}"),
+            })?;
+            log.note_journalled(&name);
+            topics.0.insert(name, topic);
+        }
+
         let mut logged = SavedChange::default();
         let mut lines = bytes.unwrap_or_default().split_inclusive(|&byte| byte == b'\n');
         let mut number = 0;
@@ -152,7 +178,8 @@ impl ChangeLog {
             log.lines += 1;
         }
 
-        let merged_len = topics_file.map_or(0, <[u8]>::len) as u64 + MERGED_PER_BYTE * log.len;
+        let merged_len = topics_file.map_or(0, <[u8]>::len) as u64
+            + MERGED_PER_BYTE * (log.len + journalled.text.len() as u64);
         log.topics_room = file_limits::TOPICS.size_max().saturating_sub(merged_len);
         Ok((log, logged))
     }
@@ -183,7 +210,14 @@ impl ChangeLog {
             return Ok(SavedChange::default());
         }
 
-        let (_, logged) = Self::apply(Some(file), None, &mut Topics::default(), dir, &LogConfig::default())?;
+        let (_, logged) = Self::apply(
+            Some(file),
+            &TopicLines::default(),
+            None,
+            &mut Topics::default(),
+            dir,
+            &LogConfig::default(),
+        )?;
         Ok(logged)
     }
 
@@ -201,6 +235,30 @@ impl ChangeLog {
 
     pub(crate) fn has_lines(&self) -> bool {
         self.lines > 0
+    }
+
+    pub(crate) fn is_journalled(&self) -> bool {
+        !self.created.is_empty()
+    }
+
+    /// Returns the journal's line for the new topic `name`, unless it belongs in the files.
+    pub(crate) fn journal_line(&self, topics: &Topics, name: &str) -> Option<TopicLines> {
+        let entry = Entry::of(topics.0.get(name)?);
+        let json = Line(Some(name.to_owned()), Some(entry), SavedChange::default(), None).to_json();
+        let is_possible = self.has_topics_file && !self.exists && !self.in_doubt;
+        is_possible.then(|| TopicLines { base: self.checksum, text: line(&json).into() })
+    }
+
+    /// Notes that the journal has the line of the topic `name`.
+    pub(crate) fn note_journalled(&mut self, name: &str) {
+        self.journal_base = Some(self.checksum);
+        self.created.insert(name.to_owned());
+    }
+
+    /// Returns the topics that `lines` have, whichever version of `kseg-topics.json` they add to.
+    pub(crate) fn topics_in(lines: &TopicLines) -> Topics {
+        let parse = |json| Line::new_topic(json, &LogConfig::default()).ok();
+        Topics(checked_lines(&lines.text).filter_map(parse).collect())
     }
 
     /// Returns the checksum of `kseg-topics.json`.
@@ -235,7 +293,12 @@ impl ChangeLog {
 
     /// Durably replaces `kseg-topics.json`.
     fn write_topics(&mut self, backend: &dyn Backend, dir: &Path, topics: &Topics) -> Result<()> {
-        let bytes = topics.to_bytes(dir, self.manifest_sequence)?;
+        let mut bytes = topics.to_bytes(dir, self.manifest_sequence)?;
+        if Some(crc32c::crc32c(&bytes)) == self.journal_base {
+            // The manifest has reached every lower number too.
+            bytes =
+                topics.to_bytes(dir, self.manifest_sequence.and_then(|sequence| sequence.checked_sub(1)))?;
+        }
         backend.names().replace(&dir.join(TOPICS), &bytes)?;
 
         self.checksum = crc32c::crc32c(&bytes);
@@ -335,6 +398,8 @@ impl ChangeLog {
         }
         *self = ChangeLog {
             exists: false,
+
+            created: BTreeSet::new(),
             len: 0,
             lines: 0,
             listed: topics.0.len(),
@@ -354,7 +419,11 @@ impl ChangeLog {
         topics: &Topics,
         saved: &SavedConfig,
     ) -> Result<()> {
-        if self.exists { self.rewrite_if_space(backend, dir, topics, saved) } else { Ok(()) }
+        if self.exists || self.is_journalled() {
+            self.rewrite_if_space(backend, dir, topics, saved)
+        } else {
+            Ok(())
+        }
     }
 
     fn append(

@@ -26,6 +26,7 @@ use super::saved_change::SavedChange;
 use super::topic_changes::{self, ChangeLog};
 use crate::error::{Error, Result, TopicProblem};
 use crate::file_limits;
+use crate::files::config::topic_lines::TopicLines;
 use crate::files::legacy;
 use crate::kafka::config::LogConfig;
 use crate::kafka::topic_name::{check_topic_name, topic_names_collide};
@@ -206,9 +207,10 @@ impl Topics {
     /// Reads the file and applies the change log.
     pub(crate) fn read(backend: &dyn Backend, dir: &Path, defaults: &LogConfig) -> Result<Topics> {
         // A writer replaces the file before it removes the log, so this order misses no change.
+        let lines = TopicLines::read(backend, dir)?;
         let changes = file_limits::TOPICS.read(backend.names(), &dir.join(topic_changes::TOPIC_CHANGES))?;
         let file = file_limits::TOPICS.read(backend.names(), &dir.join(TOPICS))?;
-        Ok(Topics::parse_with_saved(file.as_deref(), changes.as_deref(), dir, defaults)?.0)
+        Ok(Topics::parse_with_saved(file.as_deref(), changes.as_deref(), &lines, dir, defaults)?.0)
     }
 
     /// Returns whether the file in `root` is missing or malformed. One with a later version is neither.
@@ -230,20 +232,11 @@ impl Topics {
         }
     }
 
-    /// Parses the contents of both files in `dir`. Either may be missing.
-    pub(crate) fn parse_with_log(
-        file: Option<&[u8]>,
-        changes: Option<&[u8]>,
-        dir: &Path,
-        defaults: &LogConfig,
-    ) -> Result<(Topics, ChangeLog)> {
-        let (topics, log, _) = Topics::parse_with_saved(file, changes, dir, defaults)?;
-        Ok((topics, log))
-    }
-
+    /// Parses the contents of both files in `dir`, either of which may be missing, and applies the journal's `lines`.
     pub(crate) fn parse_with_saved(
         file: Option<&[u8]>,
         changes: Option<&[u8]>,
+        lines: &TopicLines,
         dir: &Path,
         defaults: &LogConfig,
     ) -> Result<(Topics, ChangeLog, SavedChange)> {
@@ -253,7 +246,7 @@ impl Topics {
             None => Topics::default(),
         };
 
-        let (log, saved) = ChangeLog::apply(changes, file, &mut topics, dir, defaults)?;
+        let (log, saved) = ChangeLog::apply(changes, lines, file, &mut topics, dir, defaults)?;
         if file.is_none() && changes.is_some() && log.has_lines() {
             let what =
                 format!("the file is missing, but {} exists; restore it", topic_changes::TOPIC_CHANGES);

@@ -13,6 +13,7 @@ use kseg_format::{Offset, TopicPartition, Uuid, crc32c_append};
 use kseg_journal::Mark;
 
 use super::{Accepted, Change, Close, Manifest, PartitionClaim, SegmentClaim, TopicClaim, Visitor};
+use crate::files::config::topic_lines::TopicLines;
 use crate::files::config::topics_file::Topic;
 use crate::files::legacy;
 use crate::kafka::topic_name::check_topic_name;
@@ -185,6 +186,11 @@ pub(super) fn put_change(out: &mut Vec<u8>, change: &Change) {
             out.put_u32(*checksum);
         }
         Change::OutdatedTopics(None) => out.put_u8(b'c'),
+        Change::TopicLines(lines) => {
+            out.put_u8(b'N');
+            out.put_u32(lines.base);
+            put_bytes(out, &lines.text);
+        }
         Change::Partition(partition, claim) => {
             out.put_u8(b'P');
             put_partition(out, partition);
@@ -308,6 +314,7 @@ impl<'b> Decoder<'b> {
             b't' => Change::DeleteTopic(self.name()?),
             b'C' => Change::OutdatedTopics(Some(self.u32()?)),
             b'c' => Change::OutdatedTopics(None),
+            b'N' => Change::TopicLines(TopicLines { base: self.u32()?, text: self.bytes()?.to_vec() }),
             b'P' => Change::Partition(self.partition()?, self.claim()?),
             b'S' => Change::Splice(self.partition()?, self.offsets()?, self.claim()?),
             b'p' => Change::DeletePartition(self.partition()?),

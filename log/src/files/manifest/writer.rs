@@ -75,6 +75,10 @@ struct State {
     is_durably_open: bool,
     /// Whether this writer has only [extended](Manifest::is_extended_by) the claims, and has not synced them.
     has_only_grown: bool,
+    /// The frames that wait for the next write.
+    held: Vec<u8>,
+    /// The number of calls of [`record_together`](ManifestWriter::record_together) that are running.
+    holders: usize,
     is_closed: bool,
 }
 
@@ -106,6 +110,8 @@ impl ManifestWriter {
             close_at: stored.close_bytes.map(|bytes| bytes.start),
             is_durably_open: false,
             has_only_grown: true,
+            held: Vec::new(),
+            holders: 0,
             is_closed: false,
         };
         ManifestWriter {
@@ -148,6 +154,11 @@ impl ManifestWriter {
     pub(crate) fn has_only_extended(&self) -> bool {
         let state = self.state.lock();
         state.has_only_grown && state.len.is_some()
+    }
+
+    /// Returns whether the file has all recorded changes.
+    pub(crate) fn is_written(&self) -> bool {
+        self.state.lock().len.is_some()
     }
 
     /// Works like [`has_only_extended`](Self::has_only_extended), and checks that the file still has its name.
@@ -212,7 +223,7 @@ impl ManifestWriter {
         state.manifest.close = Some(close);
 
         let written = match state.len {
-            Some(_) => self.append(&mut state, Vec::new()),
+            Some(_) => self.append(&mut state),
             None => self.replace(&mut state),
         };
         match written {
@@ -231,6 +242,18 @@ impl ManifestWriter {
     /// A manifest that lacks a new claim is still true, so a failed write is left to the next sync.
     pub fn record(&self, changes: impl IntoIterator<Item = Change>) {
         let mut state = self.state.lock();
+        self.hold(&mut state, changes);
+        if state.holders == 0 {
+            self.write_held(&mut state);
+        }
+    }
+
+    /// Works like [`record`](Self::record), and leaves the changes to the next write or sync.
+    pub(crate) fn record_later(&self, changes: impl IntoIterator<Item = Change>) {
+        self.hold(&mut self.state.lock(), changes);
+    }
+
+    fn hold(&self, state: &mut State, changes: impl IntoIterator<Item = Change>) {
         let mut body = Vec::new();
         for change in changes {
             let len = body.len();
@@ -247,14 +270,25 @@ impl ManifestWriter {
         }
 
         state.sequence = state.sequence.saturating_add(1);
-        let written = match state.has_grown_by(GROWTH_MAX) {
-            true => self.replace(&mut state),
-            false => {
-                let frame = codec::frame(state.sequence, &body);
-                self.append(&mut state, frame)
-            }
-        };
-        warn_if_failed(written);
+        state.held.extend(codec::frame(state.sequence, &body));
+    }
+
+    /// Calls `work`, and writes the changes that any thread records meanwhile with one call. A sync writes them earlier.
+    pub(crate) fn record_together<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.state.lock().holders += 1;
+        let result = work();
+
+        let mut state = self.state.lock();
+        self.write_held(&mut state);
+        state.holders -= 1;
+        result
+    }
+
+    fn write_held(&self, state: &mut State) {
+        if state.held.is_empty() || state.is_closed {
+            return;
+        }
+        warn_if_failed(if state.has_grown_by(GROWTH_MAX) { self.replace(state) } else { self.append(state) });
     }
 
     /// Replaces a file that lacks changes, so that it has the records of a flush without waiting for a checkpoint.
@@ -282,7 +316,7 @@ impl ManifestWriter {
         let mut state = self.state.lock();
         state.manifest.journal = Some(mark);
         if !state.is_closed {
-            warn_if_failed(self.append(&mut state, Vec::new()));
+            warn_if_failed(self.append(&mut state));
         }
     }
 
@@ -294,7 +328,7 @@ impl ManifestWriter {
             return Err(Error::Closed { dir: self.path.clone() });
         }
         state.has_only_grown = false;
-
+        self.write_held(&mut state);
         if state.len.is_none() || self.has_lost_file(&state) {
             return Ok(self.replace(&mut state)?);
         }
@@ -365,6 +399,7 @@ impl ManifestWriter {
     pub(crate) fn compact(&self) -> Result<()> {
         let syncing = self.syncing.lock();
         let mut state = self.state.lock();
+        self.write_held(&mut state);
         if state.len > Some(state.snapshot_len) && !state.is_closed {
             self.replace_if_space(&mut state).or_else(ignore_full_disk)?;
         }
@@ -377,6 +412,7 @@ impl ManifestWriter {
     pub(crate) fn close(&self) {
         let _syncing = self.syncing.lock();
         let mut state = self.state.lock();
+        self.write_held(&mut state);
         state.is_closed = true;
         state.file = None;
     }
@@ -395,8 +431,9 @@ impl ManifestWriter {
         Ok(file)
     }
 
-    /// Writes `frames` and a new progress frame over the old one.
-    fn append(&self, state: &mut State, mut frames: Vec<u8>) -> Result<(), IoError> {
+    /// Writes the held frames and a new progress frame over the old one.
+    fn append(&self, state: &mut State) -> Result<(), IoError> {
+        let mut frames = std::mem::take(&mut state.held);
         let Some(len) = state.len.take() else { return Ok(()) };
         let end = len + frames.len() as u64;
         frames.extend(codec::progress_frame(state.sequence, &state.manifest));
@@ -424,6 +461,8 @@ impl ManifestWriter {
     }
 
     fn replace(&self, state: &mut State) -> Result<(), IoError> {
+        state.held.clear();
+
         // A failed call may have replaced the file.
         state.len = None;
         state.file = None;
@@ -455,6 +494,7 @@ impl ManifestWriter {
 
     /// Replaces a complete file. If a full disk leaves that file in place, it stays in use.
     fn replace_if_space(&self, state: &mut State) -> Result<(), IoError> {
+        self.write_held(state);
         let file_len = || Some(self.backend.names().stat(&self.path).ok()??.len);
         let old_file_len = file_len();
         let old = (state.len, state.sequence, state.file.clone());

@@ -22,8 +22,8 @@ pub(super) fn at_start(partition: &Partition, layout: &Layout) -> Option<ReadWar
         .find(|loss| !loss.offsets.is_empty())
         .map(|loss| loss.offsets.start)
         .filter(|&start| start < first);
-    let from =
-        lost.or(orphan).or_else(|| partition.first_epoch_start()).or_else(|| partition.rolling_start())?;
+    let by_epochs = || partition.first_epoch_start().or_else(|| partition.implied_epoch_start());
+    let from = lost.or(orphan).or_else(by_epochs).or_else(|| partition.rolling_start())?;
     check(partition, layout, None, from.max(layout.stored_start)..first)
 }
 

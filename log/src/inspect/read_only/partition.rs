@@ -9,6 +9,7 @@ use kseg_format::checkpoint::checkpoint_files::{
     CLEANER_OFFSETS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
 };
 use kseg_format::metadata_files::CleanShutdown;
+use kseg_format::metadata_files::MetaProperties;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 use kseg_journal::Mark;
@@ -35,6 +36,7 @@ use crate::inspect::gap;
 use crate::inspect::rolling::is_rolling_log;
 use crate::kafka::config::{ConfigResolver, ConfigSources};
 use crate::kafka::topic_name::parse_dir_name;
+use crate::own_files::STORE_ID;
 use crate::own_files::{LOG_START, MANIFEST, PENDING};
 
 /// The log start offset that the checkpoint and the manifest give.
@@ -414,6 +416,17 @@ impl Partition {
     /// Returns the start of the oldest leader epoch. Writers advance it with the log start offset.
     pub(super) fn first_epoch_start(&self) -> Option<Offset> {
         first_epoch_start(&*self.backend, &self.dir).ok()?
+    }
+
+    /// Returns 0 if a log without replicas has left its epochs empty, so that it has never deleted a record.
+    pub(super) fn implied_epoch_start(&self) -> Option<Offset> {
+        let file = self.backend.names().stat(&self.dir.join(LEADER_EPOCHS)).ok()??;
+        let is_unreplicated = || self.own_checkpoint().is_some_and(|own| own.complete_from.is_some());
+        let is_in_store = || {
+            let (snapshot, _) = self.snapshot().ok()??;
+            Some(snapshot.has_file(STORE_ID) && !snapshot.has_file(MetaProperties::FILE_NAME))
+        };
+        (file.len == 0 && (is_unreplicated() || is_in_store() == Some(true))).then_some(Offset::ZERO)
     }
 
     /// Returns whether the data directory's configuration shows that the partition is not compacted.

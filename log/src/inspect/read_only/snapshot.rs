@@ -30,11 +30,13 @@ pub(crate) use self::rules::log_start;
 pub use self::stamp::FolderStamps;
 pub use self::stamp::Stamp;
 use crate::error::Result;
+use crate::error::copy::copy_of;
 use crate::files::config::topic_changes::ChangeLog;
 use crate::files::config::topics_file::{Topic, Topics};
 use crate::files::dir_lock;
 use crate::files::manifest::modified_ns;
 use crate::files::manifest::{Condition, CopyManifest, PartitionClaim, Stored, Visitor};
+use crate::files::partition_metadata::read_topic_id;
 use crate::kafka::config::{ConfigFiles, is_broker_dir};
 use crate::kafka::topic_name::DirKind;
 use crate::own_files::OLD_RESUME_POINTS;
@@ -101,10 +103,14 @@ pub struct Folder {
 pub enum FolderState {
     /// It exists.
     Present,
-    /// The manifest lists it, and it is missing.
+    /// The manifest lists it, or the journal of a crashed store does, and it is missing.
     Lost,
     /// Its topic has been deleted or is from another moment, and the next open removes or renames what remains.
     Deleted,
+}
+
+pub(crate) fn has_segment(entries: &[Entry]) -> bool {
+    entries.iter().any(|entry| entry.name.as_encoded_bytes().ends_with(b".log"))
 }
 
 impl DirSnapshot {
@@ -266,14 +272,23 @@ impl DirSnapshot {
     }
 
     pub(crate) fn config_files(&self) -> Result<ConfigFiles<'_>> {
-        let Files { changes, topics, marker, .. } = &*self.files;
+        let Files { changes, topics, marker, lines_error, .. } = &*self.files;
+        if let Some(error) = lines_error {
+            return Err(copy_of(error).into());
+        }
+
         let has_broker_files = is_broker_dir(|name| Ok(self.files.has(name)), marker.get()?)?;
         Ok(ConfigFiles {
+            lines: &self.files.lines,
             changes: changes.get()?,
             topics: topics.get()?,
             has_broker_files,
             entries: Some(self.entries()?),
         })
+    }
+
+    pub(crate) fn has_unreadable_journal(&self) -> bool {
+        self.files.lines_error.is_some()
     }
 
     /// Returns whether this is a closed store whose shared files are as that close has left them.
@@ -342,6 +357,53 @@ impl DirSnapshot {
     /// Returns whether `kseg-topics.json` lacks changes that `kseg-topics.changes` has.
     pub(crate) fn has_topic_changes(&self) -> Result<bool> {
         Ok(self.files.topics()?.1.has_lines())
+    }
+
+    /// Returns the partitions whose creation only the journal has, with their topics' ids. Their folders may not be durable.
+    pub(crate) fn new_partitions(&self) -> Vec<(TopicPartition, Uuid)> {
+        let parsed = if self.files.lines.text.is_empty() { None } else { self.files.topics().ok() };
+        let Some((topics, log)) = parsed else { return Vec::new() };
+
+        let mut partitions = Vec::new();
+        for (name, topic) in log.created.iter().filter_map(|name| topics.0.get_key_value(name)) {
+            if !self.is_being_deleted(name) {
+                partitions
+                    .extend((0..topic.partitions).map(|index| (TopicPartition::new(name, index), topic.id)));
+            }
+        }
+        partitions
+    }
+
+    /// Returns whether the next open completes the folder of `partition` from the journal. A running writer may be creating it.
+    pub(crate) fn awaits_folder(&self, backend: &dyn Backend, partition: &TopicPartition) -> bool {
+        let parsed = if self.files.lines.text.is_empty() { None } else { self.files.topics().ok() };
+        let is_new = parsed.is_some_and(|(topics, log)| {
+            let has_index = |topic: &Topic| partition.partition < topic.partitions;
+            log.created.contains(&partition.topic) && topics.0.get(&partition.topic).is_some_and(has_index)
+        });
+        if !is_new
+            || self.is_being_deleted(&partition.topic)
+            || self.durable_end(partition) > Some(Offset::ZERO)
+        {
+            return false;
+        }
+
+        let folder = self.root().join(partition.to_string());
+        match backend.names().list_names(&folder) {
+            Ok(entries) => !has_segment(&entries) || matches!(read_topic_id(backend, &folder), Ok(None)),
+            Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+        }
+    }
+
+    /// Returns the partitions that [await their folders](Self::awaits_folder).
+    pub fn awaited_folders(&self, backend: &dyn Backend) -> Vec<TopicPartition> {
+        let partitions = self.new_partitions().into_iter().map(|(partition, _)| partition);
+        partitions.filter(|partition| self.awaits_folder(backend, partition)).collect()
+    }
+
+    /// Returns the new topics that the journal has, for a store whose `kseg-topics.json` is unusable.
+    pub fn journalled_topics(&self) -> Topics {
+        ChangeLog::topics_in(&self.files.lines)
     }
 
     /// Returns the entries of one of Kafka's checkpoints of offsets. A missing file has none.

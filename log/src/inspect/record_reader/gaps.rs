@@ -19,6 +19,7 @@ use crate::inspect::read_only::journal::locate;
 use crate::inspect::read_only::snapshot::Stamp;
 use crate::kafka::config::LogConfig;
 use crate::kafka::record_reader::LogSource;
+use crate::own_files::MANIFEST;
 use crate::own_files::{TOPIC_CHANGES, TOPICS};
 
 impl LogSource {
@@ -71,7 +72,7 @@ fn check_gap(backend: &dyn Backend, dir: &Path, gap: Range<Offset>, cache: Optio
     };
     let never_compacted = match cache {
         Some(cache) => {
-            let stamps = settled_stamps(backend, &parent, &[TOPIC_CHANGES, TOPICS]);
+            let stamps = settled_stamps(backend, &parent, &[MANIFEST, TOPIC_CHANGES, TOPICS]);
             cache.never_compacted.get_or_load(stamps, read_policy)?
         }
         None => read_policy()?,

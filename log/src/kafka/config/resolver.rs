@@ -24,6 +24,7 @@ use crate::files::config::folder_settings::FolderSettings;
 use crate::files::config::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig};
 use crate::files::config::saved_change::SavedChange;
 use crate::files::config::topic_changes::{ChangeLog, REWRITE_MAX};
+use crate::files::config::topic_lines::TopicLines;
 use crate::files::config::topics_file::{TOPICS, Topic, Topics};
 use crate::kafka::topic_name::{
     CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name, standalone_partition,
@@ -76,6 +77,7 @@ pub struct ConfigResolver {
 
 /// The contents of a data directory that its configuration depends on.
 pub(crate) struct ConfigFiles<'f> {
+    pub(crate) lines: &'f TopicLines,
     pub(crate) changes: Option<&'f [u8]>,
     pub(crate) topics: Option<&'f [u8]>,
     pub(crate) has_broker_files: bool,
@@ -126,12 +128,13 @@ impl ConfigResolver {
     ) -> Result<Self> {
         let names = backend.names();
         // A writer replaces the file before it removes the log, so this order misses no change.
+        let lines = &TopicLines::read(backend, dir)?;
         let changes = file_limits::TOPICS.read(names, &dir.join(TOPIC_CHANGES))?;
         let topics = file_limits::TOPICS.read(names, &dir.join(TOPICS))?;
         let has_broker_files = has_broker_files(backend, dir)?;
 
         let (changes, topics) = (changes.as_deref(), topics.as_deref());
-        let files = ConfigFiles { changes, topics, has_broker_files, entries: None };
+        let files = ConfigFiles { lines, changes, topics, has_broker_files, entries: None };
         Self::of_files(backend, dir, &files, sources, defaults, |_| None)
     }
 
@@ -146,7 +149,7 @@ impl ConfigResolver {
     ) -> Result<Self> {
         LogConfig::from_pairs(pairs(&sources.overrides))?;
         let (topics, change_log, logged) =
-            Topics::parse_with_saved(files.topics, files.changes, dir, defaults)?;
+            Topics::parse_with_saved(files.topics, files.changes, files.lines, dir, defaults)?;
         let mut saved = SavedConfig::read(backend, dir)?;
         logged.apply_to(&mut saved);
 

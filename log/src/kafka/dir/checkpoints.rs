@@ -318,4 +318,8 @@ impl DirCheckpoints for DirInner {
     fn after_lowering_start(&self) -> Result<()> {
         self.track_health(hooks::after_lowering_start(self))
     }
+
+    fn before_freeing_journal(&self) -> Result<()> {
+        hooks::list_journalled_topics(self)
+    }
 }

@@ -162,10 +162,16 @@ impl DirInner {
         }
 
         let names: Vec<_> = config.undo.iter().map(|(name, _)| name.clone()).collect();
-        for name in &names {
-            self.track_health(hooks::before_changing_topic(self, config, name))?;
+        let is_journalled = match config.undo[..] {
+            [(_, None)] => hooks::journal_topic(self, config, &names[0])?,
+            _ => false,
+        };
+        if !is_journalled {
+            for name in &names {
+                self.track_health(hooks::before_changing_topic(self, config, name))?;
+            }
+            self.write_entries(config, &names)?;
         }
-        self.write_entries(config, &names)?;
 
         hooks::after_changing_topics(self, config, &names);
         Ok(())
@@ -173,6 +179,8 @@ impl DirInner {
 
     /// Durably writes the topics, of which only those in `names` have changed.
     pub(super) fn write_entries(&self, config: &mut ConfigResolver, names: &[String]) -> Result<()> {
+        hooks::before_listing_topics(self, config)?;
+
         let backend = &*self.options.backend;
         let ConfigResolver { topics, change_log, saved, .. } = config;
         self.track_health(match names {
@@ -184,6 +192,7 @@ impl DirInner {
     /// Moves the logged changes, if any, to `kseg-topics.json` and `kseg-config.json`.
     pub(super) fn merge_topic_changes(&self) -> Result<()> {
         let mut config = self.config.lock();
+        hooks::before_listing_topics(self, &config)?;
         let ConfigResolver { topics, change_log, saved, .. } = &mut *config;
         change_log.merge(&*self.options.backend, &self.path, topics, saved)?;
 

@@ -139,6 +139,9 @@ impl DirInner {
         }
         partitions.iter().try_for_each(|partition| self.forget_earlier_log(partition))?;
         hooks::before_creating_partition(self, Some(id))?;
+        if hooks::make_new_folders(self, partitions, id)? {
+            return Ok(());
+        }
 
         let folders: Vec<_> = partitions.iter().map(|partition| self.folder(partition)).collect();
         let files = vec![(PartitionMetadata::FILE_NAME, PartitionMetadata::new(id).to_bytes())];

@@ -7,6 +7,7 @@ use kseg_io_backends::IoError;
 
 use super::LogDir;
 use super::move_folder::move_entry;
+use crate::embedded::hooks;
 use crate::error::Result;
 use crate::files::config::topics_file::Topic;
 use crate::files::start_file::StartFile;
@@ -27,6 +28,8 @@ impl LogDir {
 
         begin(topic.id)?;
         dir.note_topic(name, &topic, &existing)?;
+        // After a crash, an open would create the missing folders of a topic that only the journal has.
+        hooks::list_journalled_topics(dir)?;
 
         let backend = &*dir.options.backend;
         for (index, (folder, start, compacted)) in (0..).zip(logs) {

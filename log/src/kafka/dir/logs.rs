@@ -126,6 +126,7 @@ impl DirInner {
 
         let folder = self.folder(partition);
         self.opened_once(partition, || {
+            hooks::take_new_folder(self, partition);
             let listed = self.list_if_clean(&folder);
             if listed.is_none() && self.options.backend.names().stat(&folder)?.is_none() {
                 return hooks::check_partition(self, partition, &mut None).map(|_| None);
@@ -156,6 +157,11 @@ impl DirInner {
             was_open = false;
             let mode = self.shared.settings.recovery_mode();
             let names = self.options.backend.names();
+            if let listed @ Some(_) = hooks::take_new_folder(self, partition) {
+                let id = self.config.lock().required_id(&partition.topic);
+                self.config.lock().set_folder_id(partition, id);
+                return self.load_checked(partition, None, config.as_ref(), mode, listed).map(Some);
+            }
             if names.stat(&folder)?.is_none() {
                 let id = self.config.lock().entry(&partition.topic).map(|topic| topic.id);
                 // A leader can fill the log again, and nothing else is stored about it.
@@ -308,6 +314,18 @@ impl DirInner {
         if self.check_id(partition)? {
             listed = None;
         }
+        self.load_checked(partition, claim.as_ref(), config, mode, listed)
+    }
+
+    /// Opens a log whose folder has the right id, and meets its `claim`.
+    fn load_checked(
+        &self,
+        partition: &TopicPartition,
+        claim: Option<&hooks::PartitionClaim>,
+        config: Option<&LogConfig>,
+        mode: RecoveryMode,
+        listed: Option<Vec<Entry>>,
+    ) -> Result<Arc<Log>> {
         if config.is_some() {
             self.save_partition_config(partition, config)?;
         }
@@ -324,7 +342,7 @@ impl DirInner {
             log_start_offset: log_start_offset.unwrap_or(Offset::ZERO),
             ..self.log_options()
         };
-        let log = hooks::open_log(self, partition, claim.as_ref(), options, mode, listed)?;
+        let log = hooks::open_log(self, partition, claim, options, mode, listed)?;
         if let Some(high_watermark) = high_watermark {
             log.advance_high_watermark(high_watermark);
         }

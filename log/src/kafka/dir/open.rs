@@ -187,13 +187,19 @@ impl Seized {
         let path = &snapshot.root().to_owned();
         let names = options.backend.names();
         snapshot.check_not_journaled()?;
+        if !snapshot.is_closed() {
+            kseg_segment::internal::finish_evictions(&*options.backend, path)?;
+        }
+        if snapshot.has_unreadable_journal() {
+            snapshot = DirSnapshot::read(&*options.backend, path)?;
+        }
         let entries = snapshot.entries()?;
         let unfinished_removals = finish_removals(names, &snapshot)?;
         if markers(entries).next().is_some() {
             snapshot = DirSnapshot::read(&*options.backend, path)?;
         }
         let left_over = hooks::set_aside_if_copied(&*options.backend, &snapshot)?;
-        if !left_over.is_empty() {
+        if hooks::restore_new_folders(&*options.backend, &snapshot)? || !left_over.is_empty() {
             snapshot = DirSnapshot::read(&*options.backend, path)?;
         }
         let standalone = StandaloneLogs::find(&*options.backend, &snapshot, opening.visits_standalone_logs)?;
@@ -201,7 +207,6 @@ impl Seized {
         let clean = is_closed || !has_partitions(snapshot.entries()?);
         if !is_closed {
             names.sync_ancestors(path)?;
-            kseg_segment::internal::finish_evictions(&*options.backend, path)?;
         }
         let found_deletions = topic_deletion::markers(snapshot.entries()?);
         let (mut checkpoints, mut marks) = Checkpoints::of(&snapshot)?;

@@ -221,6 +221,7 @@ impl DirInner {
 
     /// Brings the files that the closed logs share up to date. The journal is emptied if all of its records `are_written`.
     fn write_shared_files(&self, are_written: bool) -> Result<()> {
+        hooks::list_journalled_topics(self)?;
         if are_written {
             hooks::empty_journal(self)?;
         }

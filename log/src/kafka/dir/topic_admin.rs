@@ -13,6 +13,7 @@ use super::{DirInner, LogDir, topic_deletion};
 use crate::embedded::hooks;
 use crate::error::{Error, Result, TopicProblem};
 use crate::files::config::topics_file::{TOPICS, Topic, check_partition_count, problem};
+
 use crate::kafka::config::LogConfig;
 use crate::kafka::dir_shared::DirCheckpoints;
 
@@ -118,12 +119,7 @@ impl LogDir {
         config: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Topic> {
         let topic = Topic::new(name, partitions, config)?;
-        let _call = self.inner.enter()?;
-        hooks::before_creating_topic(&self.inner, name)?;
-        let folders = self.inner.folder_topics_like(name)?;
-        self.inner.note_topic(name, &topic, &folders)?;
-        hooks::before_creating_folders(&self.inner, partitions)?;
-        self.inner.make_folders(name, 0..partitions, topic.id)?;
+        self.inner.create_topic(name, &topic, &self.inner.folder_topics_like(name)?)?;
         Ok(topic)
     }
 
@@ -238,7 +234,7 @@ impl DirInner {
     }
 
     /// Returns whether a topic may have future logs or other folders that only a listing shows.
-    pub(super) fn needs_listing(&self, topic: &str) -> bool {
+    pub(crate) fn needs_listing(&self, topic: &str) -> bool {
         self.found_futures || !self.tracks_folders() || self.config.lock().untracked_topics.contains(topic)
     }
 
@@ -375,6 +371,15 @@ impl DirInner {
         self.save_config(|config| config.remove_topic(name))
     }
 
+    /// Registers a new topic, as [`note_topic`](Self::note_topic) does, and creates its folders.
+    pub(crate) fn create_topic(&self, name: &str, topic: &Topic, folders: &BTreeSet<String>) -> Result<()> {
+        let _call = self.enter()?;
+        hooks::before_creating_topic(self, name)?;
+        hooks::around_new_topic(self, || self.note_topic(name, topic, folders))?;
+        hooks::before_creating_folders(self, name, topic.partitions)?;
+        self.make_folders(name, 0..topic.partitions, topic.id)
+    }
+
     /// Registers a new topic. `folders` names the topics that have partition directories.
     pub(crate) fn note_topic(&self, name: &str, topic: &Topic, folders: &BTreeSet<String>) -> Result<()> {
         self.check_unblocked(name)?;
@@ -413,7 +418,7 @@ impl DirInner {
 
     fn make_folders(&self, topic: &str, partitions: std::ops::Range<i32>, id: Uuid) -> Result<()> {
         let _call = self.serve()?;
-        let group_size = group_size();
+        let group_size = if partitions.len() > 1 { group_size() } else { 1 };
         for first in partitions.clone().step_by(group_size) {
             let indexes = (first..partitions.end).take(group_size);
             let group: Vec<_> = indexes.map(|index| TopicPartition::new(topic, index)).collect();

@@ -165,7 +165,14 @@ impl Inner {
 
     /// Makes the records and the active segment durable, unless they are as the last shutdown left them.
     pub(crate) fn flush_for_close(&self) -> Result<()> {
-        if self.is_unchanged() { self.check_health() } else { self.flush_to(self.log_end(), true) }
+        if self.is_unchanged() {
+            return self.check_health();
+        }
+
+        // The flush of a store's records has synced their segment and its name.
+        let marks = self.marks();
+        let has_records = self.segments().active().is_some_and(|active| active.base_offset() < marks.durable);
+        self.flush_to(marks.log_end.offset, !has_records || self.mode != Mode::Store)
     }
 
     /// Sets [`LastFile`] if a reader exists. If the file cannot be read, the readers get [`Error::Closed`] at once.

@@ -48,6 +48,11 @@ impl Inner {
         (self.dir_changes_synced.load(Ordering::Acquire) < made).then_some(made)
     }
 
+    /// Returns whether the folder has been synced since the log was opened.
+    pub(crate) fn has_synced_folder(&self) -> bool {
+        self.dir_changes_synced.load(Ordering::Acquire) > 0
+    }
+
     /// Syncs the directory if its entries have changed since the last sync.
     pub(crate) fn sync_dir_changes(&self) -> Result<()> {
         let Some(made) = self.unsynced_dir_changes() else { return Ok(()) };

@@ -31,6 +31,15 @@ const TRIM_SPACE_MIN: u64 = 1 << 20;
 pub(crate) const FIRST_EPOCH: EpochEntry =
     EpochEntry { epoch: LeaderEpoch::new(0), start_offset: Offset::ZERO };
 
+/// What the file of the leader epochs is known to have.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EpochFile {
+    Unknown,
+    Empty,
+    /// This version of the epochs.
+    Has(u64),
+}
+
 /// # Leader epochs
 impl Log {
     /// Records that leader epoch `epoch` starts at `offset`, and writes the leader epoch checkpoint.
@@ -79,20 +88,20 @@ impl Inner {
         let mut stored = self.epoch_file.lock();
         let epochs = self.epochs.read();
         let version = self.epochs.version();
-        let text = (*stored != Some(version)).then(|| print_epochs(epochs.entries()));
+        let text = (*stored != EpochFile::Has(version)).then(|| print_epochs(epochs.entries()));
         let is_implied = self.mode.is_only_copy() && epochs.entries() == [FIRST_EPOCH];
         drop(epochs);
 
         if let Some(text) = text {
-            *stored = None;
-            if !(is_implied && self.has_empty_epoch_file()?) {
+            let was_empty = std::mem::replace(&mut *stored, EpochFile::Unknown) == EpochFile::Empty;
+            if !(is_implied && (was_empty || self.has_empty_epoch_file()?)) {
                 file_limits::CHECKPOINT.replace(
                     self.backend.names(),
                     &self.dir.join(LEADER_EPOCHS),
                     &text,
                 )?;
             }
-            *stored = Some(version);
+            *stored = EpochFile::Has(version);
         }
 
         let _unchanged = self.epochs.read();
@@ -141,7 +150,7 @@ impl Inner {
         }
 
         let mut stored = self.epoch_file.lock();
-        *stored = None;
+        *stored = EpochFile::Unknown;
         self.has_unwritten_epoch.store(true, Ordering::Release);
 
         let file = match self.backend.open(&self.dir.join(LEADER_EPOCHS), OpenHow::Write) {

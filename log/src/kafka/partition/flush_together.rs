@@ -75,7 +75,7 @@ fn flush_group(logs: &[&Arc<Inner>], include: Include) -> Vec<Result<()>> {
         log.flush_for(log.log_end())?;
         written.or_else(|_| log.check_usable())
     };
-    logs.iter().zip(written).zip(synced).map(complete).collect()
+    hooks::around_flushing_logs(logs[0], || logs.iter().zip(written).zip(synced).map(complete).collect())
 }
 
 /// Writes the tails to their segments, and returns the result for each log.

@@ -76,6 +76,7 @@ use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::leader_epoch::LeaderEpochCache;
 use crate::kafka::partition::background::Deferred;
+use crate::kafka::partition::epochs::EpochFile;
 use crate::kafka::partition::epochs::FIRST_EPOCH;
 use crate::kafka::partition::fence::Fence;
 use crate::kafka::partition::group_commit::GroupCommit;
@@ -670,7 +671,7 @@ impl Inner {
             closed: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
             verify_transactions: AtomicBool::new(options.verify_transactions),
-            epoch_file: Mutex::new(None),
+            epoch_file: Mutex::new(EpochFile::Unknown),
             abort_check: Default::default(),
             unsynced_rolls: Default::default(),
             snapshot_syncs: Default::default(),
@@ -702,6 +703,10 @@ impl Inner {
             start;
         let mut resumed_at = Offset::ZERO;
         let has_empty_epoch_file = has_empty_epoch_file(&entries);
+        if has_empty_epoch_file {
+            *self.epoch_file.lock() = EpochFile::Empty;
+        }
+
         self.locked(|writer, deferred| {
             let mut loading = Loading {
                 log: self,

@@ -208,7 +208,11 @@ impl Inner {
         }
         writer.active_created_ms = Some(self.clock.now_ms());
         writer.producers.set_map_end(base);
-        match self.take_snapshot(writer, false) {
+        // Once the earlier segments are deleted, the lack of a snapshot shows the same, and takes no block of the reserve.
+        let is_needless =
+            sealed == Sealed::Obsolete && self.mode == Mode::Store && writer.producers.is_empty();
+        let taken = if is_needless { Ok(None) } else { self.take_snapshot(writer, false) };
+        match taken {
             // A concurrent flush may have synced the directory since the segment was created.
             Ok(Some(_)) => self.note_dir_change(),
             Ok(None) => {}

@@ -87,10 +87,17 @@ impl<K: Kind> LazyIndex<K> {
         self.pad()
     }
 
-    /// Writes `entry` to an empty file that is kept open, and returns whether that has worked.
+    /// Writes `entry` to an empty file that is kept open or new, and returns whether that has worked.
     fn write_first_entry(&self, entry: &[u8]) -> bool {
         let Some(open) = &self.open else { return false };
         let mut state = open.file.lock();
+        if state.kept.get().is_none()
+            && self.is_new
+            && let Ok(file) = self.open_for_change(&mut state)
+        {
+            // The close of a short run writes the entry.
+            state.kept.keep(&*self.backend, &file);
+        }
         let Some(file) = state.kept.get() else { return false };
         if state.len > 0 {
             return false;
@@ -150,7 +157,12 @@ impl<K: Kind> LazyIndex<K> {
 
     fn trim_file(&mut self) -> Result<()> {
         let Some(open) = &self.open else { return Ok(()) };
-        if self.has_changed() || !self.is_written() {
+        // The next open checks an index that gets its first entries through a kept descriptor.
+        let is_first_write = self.is_new && !self.is_written() && {
+            let state = open.file.lock();
+            state.written == 0 && state.kept.get().is_some()
+        };
+        if (self.has_changed() || !self.is_written()) && !is_first_write {
             // Another program may have changed the length, or removed the file.
             let found = self.file_len()?.unwrap_or(u64::MAX);
             let mut state = open.file.lock();

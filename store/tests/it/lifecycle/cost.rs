@@ -54,6 +54,6 @@ fn a_topic_with_one_record_only_creates_its_offset_index() {
         run(&disk, "t");
 
         let calls = [Call::Open, Call::SetLen, Call::Reserve, Call::Map, Call::Flush, Call::SyncFile];
-        assert_eq!(calls.map(|call| disk.calls(call, "index").calls), [2, 0, 0, 0, 0, 0]);
+        assert_eq!(calls.map(|call| disk.calls(call, "index").calls), [1, 0, 0, 0, 0, 0]);
     });
 }

@@ -233,15 +233,18 @@ fn a_removed_folder_is_rebuilt_while_the_store_runs() {
     let disk = closed_store(rolling(), |_| {});
     let store = open_repairing(&disk);
     let jobs = first(&store, "jobs");
+    let files = disk.names().list_names("/data/jobs-0".as_ref()).unwrap();
+    let active: u64 =
+        files.iter().filter_map(|file| file.name.to_str()?.strip_suffix(".log")?.parse().ok()).max().unwrap();
     disk.names().remove_dir_all("/data/jobs-0".as_ref()).unwrap();
 
     store.run_maintenance().unwrap();
     assert_eq!(append(&jobs, 1), 40);
-    // The open file of the active segment still has its record.
-    assert_eq!(offsets(&jobs), [39, 40]);
-    assert_eq!(lost_offsets(&store), all_but(39..40));
+    // The open file of the active segment still has its records.
+    assert_eq!(offsets(&jobs), Vec::from_iter(active..=40));
+    assert_eq!(lost_offsets(&store), all_but(active..40));
     store.close().unwrap();
-    assert_eq!(offsets(&first(&open(&disk), "jobs")), [39, 40]);
+    assert_eq!(offsets(&first(&open(&disk), "jobs")), Vec::from_iter(active..=40));
 }
 
 #[test]

@@ -29,6 +29,11 @@ pub(crate) struct TopicView {
 type Views<'a> = Vec<(Place, &'a PartitionView)>;
 
 impl Oracle {
+    /// Returns the id and the name of each topic so far, and whether it still exists.
+    pub(crate) fn topic_ids(&self) -> impl Iterator<Item = (&str, &str, bool)> {
+        self.topics.iter().map(|topic| (topic.id.as_str(), topic.plan.name, topic.deleted == Tick::MAX))
+    }
+
     /// Checks a copy of the store that was begun at `since`.
     pub(crate) fn check_copy(&self, view: &StoreView, since: Tick, demand: Demand) -> Checked {
         let mut oracle = self.without_reports();

@@ -40,6 +40,7 @@ impl<Place: Copy + PartialEq> PlacedCoverage<Place> {
                 self.runs.clear();
                 self.lost.clear();
             }
+            ChunkKind::Topics => {}
             _ if chunk.batches.is_empty() => self.lost.push((chunk.offsets.clone(), place)),
             ChunkKind::Exact | ChunkKind::Tail => self.add(chunk.offsets.clone(), place),
         }

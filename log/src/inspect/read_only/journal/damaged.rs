@@ -56,7 +56,7 @@ impl DamagedFrames {
             match chunk.kind {
                 ChunkKind::Exact | ChunkKind::Tail => hidden.end = hidden.end.max(chunk.offsets.end),
                 ChunkKind::Deletion => hidden.deleted_before = hidden.deleted_before.max(chunk.offsets.end),
-                ChunkKind::Release => {}
+                ChunkKind::Release | ChunkKind::Topics => {}
             }
         }
     }

@@ -21,7 +21,10 @@ use super::{LOADS, Stamp};
 use crate::error::{Error, Result};
 use crate::file_limits;
 use crate::files::config::topic_changes::ChangeLog;
+use crate::files::config::topic_lines::TopicLines;
 use crate::files::config::topics_file::{Topics, manifest_sequence};
+use crate::files::dir_lock;
+use crate::files::manifest::Condition;
 use crate::files::manifest::Stored;
 use crate::files::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::config::LogConfig;
@@ -39,7 +42,14 @@ pub(super) struct Files {
     pub(super) manifest: File<Stored>,
     /// Read only while `manifest` is missing.
     pub(super) outdated_manifest: File<Stored>,
-    /// Parsed together with `changes`.
+    pub(super) lines: Arc<TopicLines>,
+    /// The manifest that `lines` were read with, if an equal stamp proves equal contents.
+    pub(super) lines_stamp: Option<Stamp>,
+    /// The error that has kept `lines` from including those of the journal.
+    pub(super) lines_error: Option<Arc<IoError>>,
+    /// Whether there are `lines` and no writer.
+    pub(super) has_idle_lines: bool,
+    /// Parsed together with `changes` and `lines`.
     pub(super) topics: File<(Topics, ChangeLog)>,
     pub(super) checkpoints: [File<Offsets>; CHECKPOINTS.len()],
     /// Sorted by name.
@@ -96,6 +106,11 @@ impl<Item, Parsed> Loaded<Item, Parsed> {
         let number = error.io_error().raw_os_error().map(io::Error::from_raw_os_error);
         let cause = number.unwrap_or_else(|| io::Error::new(error.kind(), error.io_error().to_string()));
         Err(IoError::new(error.op(), error.path(), cause))
+    }
+
+    /// Returns the stamp if an equal one proves equal contents.
+    fn settled_stamp(&self) -> Option<Stamp> {
+        self.is_settled.then_some(self.stamp)
     }
 
     /// Parses valid contents once. Invalid ones are parsed again for their error.
@@ -198,7 +213,15 @@ impl Files {
             self.topics.parsed = Arc::default();
             has_changed = true;
         }
+
         has_changed |= self.manifest.read(backend, root.join(MANIFEST), file_limits::MANIFEST)?;
+        if self.lines_stamp != Some(self.manifest.stamp) || !self.has_whole_manifest() {
+            has_changed |= self.read_lines(backend);
+        }
+        let has_idle_lines = !self.lines.text.is_empty() && !dir_lock::is_locked(backend.names(), &self.root);
+        has_changed |= std::mem::replace(&mut self.has_idle_lines, has_idle_lines) != has_idle_lines;
+
+        let root = &self.root;
         has_changed |= self.topics.read(backend, root.join(TOPICS), file_limits::TOPICS)?;
 
         for (file, name) in self.checkpoints.iter_mut().zip(CHECKPOINTS) {
@@ -218,6 +241,30 @@ impl Files {
             has_changed = true;
         }
         self.compare_with_manifest(backend, has_changed)
+    }
+
+    /// Returns whether the manifest is valid, and has not given up its claims.
+    fn has_whole_manifest(&self) -> bool {
+        self.manifest().is_ok_and(|stored| stored.condition == Condition::Visited)
+    }
+
+    /// Reads the lines about topics, and returns whether they have changed.
+    fn read_lines(&mut self, backend: &dyn Backend) -> bool {
+        let Ok(Stored { manifest, .. }) = self.manifest() else { return false };
+        let (lines, polled) = if manifest.is_store || !self.has_whole_manifest() {
+            TopicLines::after(backend, &self.root, manifest)
+        } else {
+            (TopicLines::default(), Ok(()))
+        };
+        self.lines_error = polled.err().map(Arc::new);
+
+        self.lines_stamp = if self.lines_error.is_some() { None } else { self.manifest.settled_stamp() };
+        let has_changed = *self.lines != lines;
+        if has_changed {
+            self.lines = Arc::new(lines);
+            self.topics.parsed = Arc::default();
+        }
+        has_changed
     }
 
     /// Finds the [`ending`](Self::ending). Returns whether that or any file `has_changed`.
@@ -295,7 +342,14 @@ impl Files {
 
     pub(super) fn topics(&self) -> Result<&(Topics, ChangeLog)> {
         self.topics.parse(|file| {
-            Topics::parse_with_log(file, self.changes.get()?, &self.root, &LogConfig::default())
+            let (topics, log, _) = Topics::parse_with_saved(
+                file,
+                self.changes.get()?,
+                &self.lines,
+                &self.root,
+                &LogConfig::default(),
+            )?;
+            Ok((topics, log))
         })
     }
 

@@ -1,0 +1,120 @@
+//! Topics whose creation only the journal has.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_repair::{Problem, Repair, Severity, StepKind, Verifier};
+use kseg_store::{Record, Result, Store, TopicConfig};
+
+use crate::topics::{builder, first, offsets};
+
+fn open(disk: &Arc<PowerLoss>) -> Store {
+    builder(disk.clone()).open("/data").unwrap()
+}
+
+/// Returns an open store that has just created `empty`, and `new` with two partitions and a record in the first.
+fn with_new_topics() -> (Arc<PowerLoss>, Store) {
+    let disk = Arc::new(PowerLoss::new());
+    let store = open(&disk);
+    store.topic("old").unwrap();
+    store.close().unwrap();
+
+    let store = open(&disk);
+    let partition = first(&store, "new", TopicConfig::new().partitions(2).set("retention.bytes", 1 << 30));
+    partition.append(Record::new("value")).unwrap().wait().unwrap();
+    store.topic("empty").unwrap();
+    (disk, store)
+}
+
+fn crashes(disk: &PowerLoss) -> impl Iterator<Item = (Loss, Arc<PowerLoss>)> {
+    let losses = [Loss::Nothing, Loss::Everything].into_iter().chain((0..40).map(Loss::Random));
+    losses.map(|loss| (loss, Arc::new(disk.after(loss))))
+}
+
+fn assert_whole(store: &Store, loss: Loss) {
+    assert_eq!(store.topics(), ["empty", "new", "old"], "{loss:?}");
+    let topic = store.topic("new").unwrap();
+    assert_eq!(topic.kafka_config()["retention.bytes"], (1 << 30).to_string(), "{loss:?}");
+    assert_eq!(Vec::from_iter(topic.partitions().iter().map(offsets)), [vec![0], vec![]], "{loss:?}");
+}
+
+#[test]
+fn a_new_topic_survives_the_loss_of_its_folders() {
+    let (disk, _store) = with_new_topics();
+    assert!(disk.after(Loss::Everything).names().stat("/data/new-0".as_ref()).unwrap().is_none());
+
+    for (loss, disk) in crashes(&disk) {
+        let store = open(&disk);
+        assert_whole(&store, loss);
+        assert_eq!(store.recovery().warnings, [""; 0], "{loss:?}");
+        assert_whole(&open(&Arc::new(disk.after(Loss::Everything))), loss);
+    }
+}
+
+#[test]
+fn a_reader_finds_the_records_of_a_new_topic_or_asks_for_a_replay() {
+    let (disk, _store) = with_new_topics();
+    for (loss, disk) in crashes(&disk) {
+        let store = builder(disk).open_read_only("/data").unwrap();
+        assert_eq!(store.topics().unwrap(), ["empty", "new", "old"], "{loss:?}");
+
+        for (topic, index, expected) in [("new", 0, 1), ("new", 1, 0), ("empty", 0, 0)] {
+            let partition = store.topic(topic).unwrap().partition(index).unwrap();
+            match partition.read_all().and_then(|records| records.collect::<Result<Vec<_>>>()) {
+                Ok(records) => assert_eq!(records.len(), expected, "{loss:?}"),
+                Err(error) => {
+                    assert!(
+                        loss != Loss::Nothing && error.to_string().contains("only in the journal"),
+                        "{loss:?}: {error}"
+                    );
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_backup_has_the_records_of_a_topic_without_a_folder() {
+    let (disk, _store) = with_new_topics();
+    for (loss, disk) in crashes(&disk) {
+        builder(disk.clone()).open_read_only("/data").unwrap().backup("/backup", |_, _| {}).unwrap();
+        assert_whole(&builder(disk).open("/backup").unwrap(), loss);
+    }
+}
+
+#[test]
+fn the_tools_take_a_missing_new_folder_for_no_damage() {
+    let (disk, _store) = with_new_topics();
+    for (loss, disk) in crashes(&disk) {
+        let mut findings = Verifier::new(&*disk).directory(Path::new("/data")).unwrap().findings;
+        findings.retain(|finding| {
+            finding.severity == Severity::Error && finding.problem != Problem::ReplayNeeded
+        });
+        assert_eq!(findings, [], "{loss:?}");
+
+        let mut plan = Repair::new(disk.clone()).plan("/data".as_ref()).unwrap();
+        assert!(plan.steps().iter().all(|step| step.kind != StepKind::Lost), "{loss:?}: {:?}", plan.steps());
+        plan.apply().unwrap();
+        drop(plan);
+        assert!(Verifier::new(&*disk).directory(Path::new("/data")).unwrap().is_healthy(), "{loss:?}");
+
+        let store = open(&disk);
+        assert_whole(&store, loss);
+        assert_eq!(store.recovery().warnings, [""; 0], "{loss:?}");
+    }
+}
+
+#[test]
+fn a_checkpoint_makes_the_folders_durable_before_it_frees_the_frames() {
+    let (disk, store) = with_new_topics();
+    store.flush_to_segments().unwrap();
+
+    for (loss, disk) in crashes(&disk) {
+        for path in ["/data/new-0", "/data/new-1", "/data/empty-0"] {
+            let id = disk.names().read(&Path::new(path).join("partition.metadata"), 100).unwrap();
+            assert_eq!(id.map(|id| id.len()), Some(43), "{path} after {loss:?}");
+        }
+        assert_whole(&open(&disk), loss);
+    }
+}
