@@ -164,7 +164,6 @@ impl IoError {
     }
 
     /// Returns the name of the failed operation for display, such as `"write"` or `"rename"`.
-    #[doc(hidden)]
     pub fn op(&self) -> &'static str {
         self.0.op
     }
@@ -175,13 +174,11 @@ impl IoError {
     }
 
     /// Returns the file position of the failed operation, if it had one.
-    #[doc(hidden)]
     pub fn at(&self) -> Option<u64> {
         self.0.at
     }
 
     /// Returns the size of the failed operation in bytes, if it had one.
-    #[doc(hidden)]
     pub fn size(&self) -> Option<u64> {
         self.0.size
     }
@@ -220,7 +217,6 @@ impl IoError {
     }
 
     /// Returns the earlier error that disabled writing, if this error is [`Verdict::Fenced`].
-    #[doc(hidden)]
     pub fn fenced_by(&self) -> Option<&IoError> {
         let inner = self.0.source.get_ref()?.downcast_ref::<FencedBy>()?;
         Some(&inner.0)

@@ -80,7 +80,7 @@ pub mod internal {
     pub use crate::indexes::foreign::{clear_name, is_foreign_index};
     pub use crate::point_read::BatchRead;
     pub use crate::recovery::Checked;
-    pub use crate::recovery::persist::{finish_evictions, persist_cached, persist_marked};
+
     pub use crate::recovery::resume::ResumePoint;
     pub use crate::recovery::truncate_torn_tail::unused_cut_name;
     pub use crate::timestamps::verify::is_time_index_stamp;

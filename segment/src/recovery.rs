@@ -1,7 +1,6 @@
 //! Segment recovery: validates the batches, finds where the valid data ends and rebuilds the indexes.
 
 mod move_tail;
-pub(crate) mod persist;
 pub(crate) mod resume;
 pub(crate) mod truncate_torn_tail;
 mod unwritten;
@@ -9,6 +8,7 @@ mod unwritten;
 use kseg_format::LeaderEpoch;
 use kseg_format::transaction_index::AbortedTransaction;
 use kseg_format::{Batch, BatchHeader, CheckedBatch, DecodeError, Offset};
+use kseg_io_backends::internal::persist;
 
 use crate::error::{Error, Result};
 use crate::indexes::file::IndexEnd;

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use kseg_format::{Batch, BatchHeader, BatchMut, DecodeError, Expected, Found, Offset, Place};
 use kseg_io_backends::internal::DirAnchor;
+use kseg_io_backends::internal::persist::finish_evictions;
 use kseg_io_backends::{Backend, Held, Verdict};
 
 use self::checkpoint::{Claim, ClaimFile};
@@ -32,7 +33,6 @@ use self::recover::recover;
 use crate::config::{MAX_SEGMENT_SIZE, SegmentConfig};
 use crate::error::{Error, Result};
 use crate::lookup::SegmentRead;
-use crate::recovery::persist::finish_evictions;
 use crate::recovery::truncate_torn_tail::Cut;
 use crate::roll_decision::roll_reason;
 use crate::scan::Headers;

@@ -102,7 +102,6 @@ impl Faulty {
     /// Wraps `inner`, and calls `rule` before each call with its kind, its path and the number of bytes to transfer.
     ///
     /// A fault that `rule` returns applies only to that call, and comes before the injected ones. `rule` may block.
-    #[doc(hidden)]
     pub fn with_rule(
         inner: Arc<dyn Backend>,
         rule: impl Fn(Call, &Path, u64) -> Option<Fault> + Send + Sync + 'static,
@@ -136,7 +135,6 @@ impl Faulty {
 
     /// Sets the result of [`available_space`](crate::Namespace::available_space), without limiting any write. `None`, the
     /// default, reports that of the wrapped backend.
-    #[doc(hidden)]
     pub fn report_space(&self, bytes: Option<u64>) {
         self.inner.wrapper().0.lock().reported_space = bytes;
     }
@@ -172,7 +170,6 @@ impl Fault {
     }
 
     /// Creates a fault that matches calls of any kind.
-    #[doc(hidden)]
     pub fn on_any() -> Self {
         let effect = Effect::Error { first: 0, number: Self::EIO };
         Self { call: None, role: None, under: None, skip: 0, left: 1, effect }

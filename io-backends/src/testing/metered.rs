@@ -69,7 +69,6 @@ impl Metered {
     }
 
     /// Returns all counters, keyed by kind of call and file extension.
-    #[doc(hidden)]
     pub fn tallies(&self) -> BTreeMap<(Call, String), Tally> {
         self.inner.wrapper().0.lock().clone()
     }

@@ -257,7 +257,6 @@ impl PowerLoss {
     ///
     /// A write or preallocation that does not fit fails with `ENOSPC`. Unlike with [`fill_at`](Self::fill_at), released space can
     /// be used again, and [`Namespace::available_space`] returns the rest. The copy from [`after`](Self::after) has no limit.
-    #[doc(hidden)]
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state.lock().capacity = bytes;
     }
@@ -265,7 +264,6 @@ impl PowerLoss {
     /// Limits the [used inodes](Self::used_inodes) to `count`, or removes the limit.
     ///
     /// At the limit, creating a file or a directory fails with `ENOSPC`. The copy from [`after`](Self::after) has no limit.
-    #[doc(hidden)]
     pub fn set_inode_limit(&self, count: Option<u64>) {
         self.state.lock().inode_limit = count;
     }
@@ -282,13 +280,11 @@ impl PowerLoss {
     }
 
     /// Returns the number of files and directories that have a name, including the root.
-    #[doc(hidden)]
     pub fn used_inodes(&self) -> u64 {
         self.state.lock().disk.used_inodes()
     }
 
     /// Returns the size in bytes of the written and preallocated sectors of all files that have a name.
-    #[doc(hidden)]
     pub fn used_space(&self) -> u64 {
         self.state.lock().disk.used_space()
     }

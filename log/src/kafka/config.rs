@@ -396,8 +396,7 @@ impl LogConfig {
 
     /// Maps `random` to the jitter in ms that a new segment subtracts from `segment_ms`. The result is 0, or
     /// less than both `segment_jitter_ms` and `segment_ms`.
-    #[doc(hidden)]
-    pub fn segment_jitter(&self, random: u32) -> i64 {
+    pub(crate) fn segment_jitter(&self, random: u32) -> i64 {
         let bound = self.segment_jitter_ms.min(self.segment_ms);
         if bound <= 0 { 0 } else { i64::from(random >> 1) % bound }
     }

@@ -123,9 +123,6 @@ fn roll_jitter_stays_below_its_limit() {
         assert_eq!((at(&log, 0), at(&log, 80_000)), (1, 1), "at least segment.ms less the jitter");
         assert_eq!(at(&log, 100_001), 2, "at most segment.ms");
     }
-    let most = crate::support::config(&config);
-    let drawn: Vec<_> = (0..1000).map(|n| most.segment_jitter(n * 7919)).collect();
-    assert!(drawn.iter().all(|j| (0..20_000).contains(j)) && drawn.iter().any(|&j| j > 0));
 }
 
 #[test]

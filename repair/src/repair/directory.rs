@@ -17,6 +17,7 @@ use kseg_format::checkpoint::checkpoint_files::{
 use kseg_format::checkpoint::print_offsets;
 use kseg_format::metadata_files::{MetaProperties, PartitionMetadata};
 use kseg_format::{NewerFormat, Offset, TopicPartition, Uuid};
+use kseg_io_backends::internal::persist::finish_evictions;
 use kseg_io_backends::{Backend, Overlay};
 use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::directory::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
@@ -159,7 +160,7 @@ impl Repair {
         if !self.dry_run && snapshot.stored.manifest.is_store {
             for dir in scope.partitions.iter().map(|(dir, ..)| dir).chain([&scope.root]) {
                 // The plan reports a file that stays unreadable.
-                let _ = kseg_segment::internal::finish_evictions(&*self.backend, dir);
+                let _ = finish_evictions(&*self.backend, dir);
             }
         }
 

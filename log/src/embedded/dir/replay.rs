@@ -37,9 +37,10 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_io_backends::internal::persist::persist_marked;
 use kseg_io_backends::{Backend, OpenHow, Verdict};
 use kseg_journal::Event;
-use kseg_segment::internal::{persist_marked, unused_cut_name};
+use kseg_segment::internal::unused_cut_name;
 
 use super::repairer::{RepairDir, Repairer};
 use crate::embedded::partition::restore::{Applied, Restore, SideFile};

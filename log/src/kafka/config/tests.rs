@@ -247,6 +247,7 @@ fn broker_config_error_names_the_broker_key() {
 fn jitter_stays_below_its_bound() {
     let config = LogConfig { segment_jitter_ms: 100, segment_ms: 60, ..LogConfig::default() };
     assert!((0..1000).all(|random| (0..60).contains(&config.segment_jitter(random * 7919))));
+    assert!((0..1000).any(|random| config.segment_jitter(random * 7919) > 0));
     assert_eq!(LogConfig::default().segment_jitter(u32::MAX), 0);
 }
 

@@ -7,6 +7,7 @@ use kseg_format::checkpoint::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::Entry;
 use kseg_io_backends::Verdict;
+use kseg_io_backends::internal::persist::finish_evictions;
 use tracing::warn;
 
 use super::checkpoints::Offsets;
@@ -308,7 +309,7 @@ impl DirInner {
         mut listed: Option<Vec<Entry>>,
     ) -> Result<Arc<Log>> {
         if !self.clean {
-            kseg_segment::internal::finish_evictions(&*self.options.backend, &self.folder(partition))?;
+            finish_evictions(&*self.options.backend, &self.folder(partition))?;
         }
         let claim = hooks::check_partition(self, partition, &mut listed)?;
         if self.check_id(partition)? {

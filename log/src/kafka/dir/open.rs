@@ -48,6 +48,7 @@ use std::sync::Arc;
 use kseg_format::TopicPartition;
 use kseg_format::metadata_files::{CleanShutdown, MetaProperties};
 use kseg_io_backends::internal::DirAnchor;
+use kseg_io_backends::internal::persist::finish_evictions;
 use kseg_io_backends::{Backend, Entry, Held, IoError, Kind, Namespace};
 use tracing::{info, warn};
 
@@ -188,7 +189,7 @@ impl Seized {
         let names = options.backend.names();
         snapshot.check_not_journaled()?;
         if !snapshot.is_closed() {
-            kseg_segment::internal::finish_evictions(&*options.backend, path)?;
+            finish_evictions(&*options.backend, path)?;
         }
         if snapshot.has_unreadable_journal() {
             snapshot = DirSnapshot::read(&*options.backend, path)?;

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::transaction_index::AbortedTransaction;
 use kseg_format::{Batch, BatchHeader, Batches, Offset, Origin, ProducerEpoch, ProducerId, Sequence};
+use kseg_io_backends::internal::persist::{persist_cached, persist_marked};
 use kseg_io_backends::{Backend, IoError, OpenHow, Verdict};
-use kseg_segment::internal::{persist_cached, persist_marked};
 use kseg_segment::{BatchReader, Segment, Suffix};
 
 use crate::error::{Error, Result};

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_index::internal::round_down;
+use kseg_io_backends::internal::persist::rewrite;
 use kseg_io_backends::{Done, Op, OpenHow, RawFile, Verdict, write_all};
 
 use super::kept::KeptFile;
@@ -15,7 +16,6 @@ use super::view::Kind;
 use super::{FileState, LazyIndex, Storage};
 use crate::error::{Error, Result};
 use crate::indexes::blocks::BLOCK_LEN;
-use crate::recovery::persist::rewrite;
 use crate::sync::Ordering;
 
 /// The size of the largest write. On a full disk, the writes before the failed one are kept.
