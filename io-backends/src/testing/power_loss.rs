@@ -290,7 +290,6 @@ impl PowerLoss {
     }
 
     /// Returns the part of the [used space](Self::used_space) that a file or a directory takes, or 0 if it does not exist.
-    #[doc(hidden)]
     pub fn used_space_of(&self, path: &Path) -> u64 {
         let disk = &self.state.lock().disk;
         disk.find(path).map_or(0, |id| disk.space_of(id))

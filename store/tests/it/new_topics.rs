@@ -57,9 +57,14 @@ fn a_reader_finds_the_records_of_a_new_topic_or_asks_for_a_replay() {
     let (disk, _store) = with_new_topics();
     for (loss, disk) in crashes(&disk) {
         let store = builder(disk).open_read_only("/data").unwrap();
-        assert_eq!(store.topics().unwrap(), ["empty", "new", "old"], "{loss:?}");
+        let mut topics = store.topics().unwrap();
+        let has_empty = topics.extract_if(.., |topic| topic == "empty").count() > 0;
+        assert_eq!(topics, ["new", "old"], "{loss:?}");
+        assert!(has_empty || loss != Loss::Nothing);
 
-        for (topic, index, expected) in [("new", 0, 1), ("new", 1, 0), ("empty", 0, 0)] {
+        for (topic, index, expected) in
+            [("new", 0, 1), ("new", 1, 0), ("empty", 0, 0)].into_iter().take(2 + usize::from(has_empty))
+        {
             let partition = store.topic(topic).unwrap().partition(index).unwrap();
             match partition.read_all().and_then(|records| records.collect::<Result<Vec<_>>>()) {
                 Ok(records) => assert_eq!(records.len(), expected, "{loss:?}"),
@@ -117,4 +122,24 @@ fn a_checkpoint_makes_the_folders_durable_before_it_frees_the_frames() {
         }
         assert_whole(&open(&disk), loss);
     }
+}
+
+#[test]
+fn a_new_topic_leaves_whatever_has_the_name_of_a_partition() {
+    let (disk, store) = with_new_topics();
+    let names = disk.names();
+    names.create_dir_all("/data/copied-1".as_ref()).unwrap();
+    names.write("/data/copied-1/00000000000000000000.log".as_ref(), b"records", true).unwrap();
+    names.write("/data/file-0".as_ref(), b"text", true).unwrap();
+
+    for (topic, path) in [("copied", "/data/copied-1"), ("file", "/data/file-0")] {
+        let error = store.topic_with(topic, TopicConfig::new().partitions(2)).unwrap_err().to_string();
+        assert!(error.contains(path), "{error}");
+    }
+    let kept = names.read("/data/copied-1/00000000000000000000.log".as_ref(), 100).unwrap();
+    assert_eq!(kept.unwrap(), b"records");
+
+    names.remove_dir_all("/data/copied-1".as_ref()).unwrap();
+    store.close().unwrap();
+    assert_whole(&open(&disk), Loss::Nothing);
 }

@@ -11,6 +11,7 @@
 //!
 //! The lock of the configuration is held during each step. A line is committed without a wait for a checkpoint, which takes that lock.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
@@ -154,7 +155,8 @@ fn sync_all(backend: &dyn Backend, paths: &[(PathBuf, Kind)]) -> Result<(), IoEr
         let started = paths.iter().map(|(path, kind)| backend.names().start_sync(path, *kind));
         for done in wait_all(started) {
             match done.result {
-                Err(error) if error.verdict() == Verdict::Absent => {}
+                Err(error)
+                    if error.verdict() == Verdict::Absent || error.kind() == ErrorKind::NotADirectory => {}
                 synced => _ = synced?,
             }
         }

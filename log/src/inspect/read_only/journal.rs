@@ -360,8 +360,10 @@ pub(super) fn check(backend: &dyn Backend, folder: &Path) -> Result<(), ReadErro
 /// Works like [`check`] for a reader that has the partition's pending file.
 pub(super) fn check_frames(backend: &dyn Backend, folder: &Path) -> Result<(), ReadError> {
     let Some((root, partition)) = locate(folder) else { return Ok(()) };
-    let awaits_folder =
-        || DirSnapshot::load(backend, &root).is_ok_and(|dir| dir.awaits_folder(backend, &partition));
+    let awaits_folder = || {
+        DirSnapshot::load(backend, &root)
+            .is_ok_and(|dir| dir.is_used(&partition) && dir.awaits_folder(backend, &partition))
+    };
     let reason = match Summary::of_idle(backend, &root)? {
         Some(_) if awaits_folder() => {
             "the topic is new, and a crash has left it only in the journal".to_owned()

@@ -103,7 +103,7 @@ pub struct Folder {
 pub enum FolderState {
     /// It exists.
     Present,
-    /// The manifest lists it, or the journal of a crashed store does, and it is missing.
+    /// The manifest lists it, or the journal of a crashed store has records of its new topic, and it is missing.
     Lost,
     /// Its topic has been deleted or is from another moment, and the next open removes or renames what remains.
     Deleted,
@@ -399,6 +399,12 @@ impl DirSnapshot {
     pub fn awaited_folders(&self, backend: &dyn Backend) -> Vec<TopicPartition> {
         let partitions = self.new_partitions().into_iter().map(|(partition, _)| partition);
         partitions.filter(|partition| self.awaits_folder(backend, partition)).collect()
+    }
+
+    /// Returns whether the creation of a new topic has got so far that `partition` may have records.
+    pub(crate) fn is_used(&self, partition: &TopicPartition) -> bool {
+        let topic = self.topics().ok().and_then(|topics| topics.get(&partition.topic));
+        self.claim(partition).is_some() || topic.is_some_and(|topic| self.files.used_ids.contains(&topic.id))
     }
 
     /// Returns the new topics that the journal has, for a store whose `kseg-topics.json` is unusable.

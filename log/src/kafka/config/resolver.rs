@@ -73,6 +73,8 @@ pub struct ConfigResolver {
     pub(crate) untracked_topics: BTreeSet<String>,
     /// The topics with unknown settings whose files show tiered storage.
     seemingly_tiered: BTreeSet<String>,
+    /// The layers and the result of the latest [`effective_of`](Self::effective_of).
+    latest: Option<([Settings; 5], LogConfig)>,
 }
 
 /// The contents of a data directory that its configuration depends on.
@@ -173,6 +175,7 @@ impl ConfigResolver {
             folder_ids: FolderIds::default(),
             untracked_topics: BTreeSet::new(),
             seemingly_tiered: BTreeSet::new(),
+            latest: None,
         };
         let entries = match files.entries {
             Some(entries) => Cow::Borrowed(entries),
@@ -361,6 +364,30 @@ impl ConfigResolver {
     /// Returns the configuration of a topic, without the settings in which its partitions differ.
     pub fn topic(&self, topic: &str) -> ResolvedConfig {
         self.resolve(topic, self.topic_state(topic).as_ref(), self.shared_folder_settings(topic), None)
+    }
+
+    /// Returns the effective configuration of `topic`. Consecutive topics with equal settings share the work.
+    pub(crate) fn effective_of(&mut self, topic: &str) -> LogConfig {
+        if self.broker.present || self.broker.static_defaults.is_some() || self.topic_state(topic).is_some() {
+            return self.topic(topic).effective().clone();
+        }
+
+        let layers = [
+            self.saved.defaults.clone(),
+            self.defaults.clone(),
+            self.shared_folder_settings(topic).cloned().unwrap_or_default(),
+            self.topic_settings(topic, None),
+            self.overrides.clone(),
+        ];
+        if let Some((known, config)) = &self.latest
+            && *known == layers
+        {
+            return config.clone();
+        }
+
+        let config = self.topic(topic).effective().clone();
+        self.latest = Some((layers, config.clone()));
+        config
     }
 
     /// Returns the settings that every folder of `topic` has saved, if they are the same.

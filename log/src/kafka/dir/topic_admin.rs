@@ -13,6 +13,7 @@ use super::{DirInner, LogDir, topic_deletion};
 use crate::embedded::hooks;
 use crate::error::{Error, Result, TopicProblem};
 use crate::files::config::topics_file::{TOPICS, Topic, check_partition_count, problem};
+use crate::kafka::dir_shared::mode::Mode;
 
 use crate::kafka::config::LogConfig;
 use crate::kafka::dir_shared::DirCheckpoints;
@@ -88,7 +89,7 @@ impl LogDir {
     /// [`Error::ShutDown`].
     pub fn config_of(&self, topic: &str) -> Result<LogConfig> {
         let _call = self.inner.enter()?;
-        Ok(self.inner.config.lock().topic(topic).effective().clone())
+        Ok(self.inner.config.lock().effective_of(topic))
     }
 
     /// Durably creates a topic and its partition directories.
@@ -185,7 +186,7 @@ impl LogDir {
             config.save_altered_topic(name, &topic, &keys);
             Ok((before, topic))
         })?;
-        self.inner.make_folders(name, before..topic.partitions, topic.id)?;
+        self.inner.make_folders(name, before..topic.partitions, topic.id, false)?;
         self.inner.reconfigure(&self.inner.open_logs_of(name))?;
         Ok(topic)
     }
@@ -375,9 +376,34 @@ impl DirInner {
     pub(crate) fn create_topic(&self, name: &str, topic: &Topic, folders: &BTreeSet<String>) -> Result<()> {
         let _call = self.enter()?;
         hooks::before_creating_topic(self, name)?;
+        self.check_unblocked(name)?;
+        self.config.lock().topics.check_new(name, folders.iter().map(String::as_str))?;
+        self.check_folders_are_absent(name, topic.partitions)?;
+
         hooks::around_new_topic(self, || self.note_topic(name, topic, folders))?;
         hooks::before_creating_folders(self, name, topic.partitions)?;
-        self.make_folders(name, 0..topic.partitions, topic.id)
+        // Only its creation gives a store's topic a folder.
+        self.make_folders(name, 0..topic.partitions, topic.id, self.shared.settings.mode == Mode::Store)
+    }
+
+    /// Fails if anything has the name of a partition of a new topic. Undoing the creation would remove it.
+    fn check_folders_are_absent(&self, name: &str, partitions: i32) -> Result<()> {
+        for path in (0..partitions).map(|index| self.folder(&TopicPartition::new(name, index))) {
+            match self.track_health(self.options.backend.names().stat(&path).map_err(Error::from))? {
+                None => {}
+                Some(stat) if stat.kind != Kind::Dir => {
+                    return Err(Error::NotADirectory { path, found: "a file" });
+                }
+                Some(_) => {
+                    let what = format!(
+                        "cannot create topic {name}, because {} exists; move it away",
+                        path.display()
+                    );
+                    return Err(Error::InvalidArgument { what });
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Registers a new topic. `folders` names the topics that have partition directories.
@@ -416,13 +442,23 @@ impl DirInner {
         }
     }
 
-    fn make_folders(&self, topic: &str, partitions: std::ops::Range<i32>, id: Uuid) -> Result<()> {
+    fn make_folders(
+        &self,
+        topic: &str,
+        partitions: std::ops::Range<i32>,
+        id: Uuid,
+        are_absent: bool,
+    ) -> Result<()> {
         let _call = self.serve()?;
         let group_size = if partitions.len() > 1 { group_size() } else { 1 };
         for first in partitions.clone().step_by(group_size) {
             let indexes = (first..partitions.end).take(group_size);
             let group: Vec<_> = indexes.map(|index| TopicPartition::new(topic, index)).collect();
-            self.with_partition_locks(&group, &|| self.make_missing_folders(&group, id))?;
+            let make = || match are_absent {
+                true => self.track_health(self.make_folders_together(&Vec::from_iter(&group), id)),
+                false => self.make_missing_folders(&group, id),
+            };
+            self.with_partition_locks(&group, &make)?;
         }
         Ok(())
     }

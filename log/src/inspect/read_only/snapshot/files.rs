@@ -3,10 +3,12 @@
 //! A file is parsed when it is first needed. One that is unreadable fails only the callers that need it.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kseg_format::Uuid;
 use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
 use kseg_format::checkpoint::parse_offsets;
 use kseg_format::metadata_files::CleanShutdown;
@@ -21,7 +23,7 @@ use super::{LOADS, Stamp};
 use crate::error::{Error, Result};
 use crate::file_limits;
 use crate::files::config::topic_changes::ChangeLog;
-use crate::files::config::topic_lines::TopicLines;
+use crate::files::config::topic_lines::{Found, TopicLines};
 use crate::files::config::topics_file::{Topics, manifest_sequence};
 use crate::files::dir_lock;
 use crate::files::manifest::Condition;
@@ -47,6 +49,8 @@ pub(super) struct Files {
     pub(super) lines_stamp: Option<Stamp>,
     /// The error that has kept `lines` from including those of the journal.
     pub(super) lines_error: Option<Arc<IoError>>,
+    /// The topics that have records in the frames that `lines` were read from.
+    pub(super) used_ids: BTreeSet<Uuid>,
     /// Whether there are `lines` and no writer.
     pub(super) has_idle_lines: bool,
     /// Parsed together with `changes` and `lines`.
@@ -215,14 +219,15 @@ impl Files {
         }
 
         has_changed |= self.manifest.read(backend, root.join(MANIFEST), file_limits::MANIFEST)?;
-        if self.lines_stamp != Some(self.manifest.stamp) || !self.has_whole_manifest() {
+        let has_new_topics = self.topics.read(backend, root.join(TOPICS), file_limits::TOPICS)?;
+        has_changed |= has_new_topics;
+
+        if has_new_topics || self.lines_stamp != Some(self.manifest.stamp) || !self.has_whole_manifest() {
             has_changed |= self.read_lines(backend);
         }
-        let has_idle_lines = !self.lines.text.is_empty() && !dir_lock::is_locked(backend.names(), &self.root);
-        has_changed |= std::mem::replace(&mut self.has_idle_lines, has_idle_lines) != has_idle_lines;
-
         let root = &self.root;
-        has_changed |= self.topics.read(backend, root.join(TOPICS), file_limits::TOPICS)?;
+        let has_idle_lines = !self.lines.text.is_empty() && !dir_lock::is_locked(backend.names(), root);
+        has_changed |= std::mem::replace(&mut self.has_idle_lines, has_idle_lines) != has_idle_lines;
 
         for (file, name) in self.checkpoints.iter_mut().zip(CHECKPOINTS) {
             has_changed |= file.read(backend, root.join(name), file_limits::CHECKPOINT)?;
@@ -251,12 +256,13 @@ impl Files {
     /// Reads the lines about topics, and returns whether they have changed.
     fn read_lines(&mut self, backend: &dyn Backend) -> bool {
         let Ok(Stored { manifest, .. }) = self.manifest() else { return false };
-        let (lines, polled) = if manifest.is_store || !self.has_whole_manifest() {
-            TopicLines::after(backend, &self.root, manifest)
+        let Found { lines, used, error } = if manifest.is_store || !self.has_whole_manifest() {
+            TopicLines::after(backend, &self.root, manifest, self.topics.get().unwrap_or_default())
         } else {
-            (TopicLines::default(), Ok(()))
+            Found::default()
         };
-        self.lines_error = polled.err().map(Arc::new);
+        self.lines_error = error.map(Arc::new);
+        self.used_ids = used;
 
         self.lines_stamp = if self.lines_error.is_some() { None } else { self.manifest.settled_stamp() };
         let has_changed = *self.lines != lines;

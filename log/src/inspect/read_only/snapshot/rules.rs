@@ -207,7 +207,8 @@ impl DirSnapshot {
         let listed = with_prefix(self.files.entries()?, prefix).filter(|entry| entry.kind == Kind::Dir);
         let listed = listed.filter_map(|entry| Some((entry.name.to_str()?.to_owned(), FolderState::Present)));
         let new = if self.files.has_idle_lines { self.new_partitions() } else { Vec::new() };
-        let unclaimed = new.iter().map(|(partition, _)| partition).filter(|new| self.claim(new).is_none());
+        let used = new.iter().filter(|(_, id)| self.files.used_ids.contains(id));
+        let unclaimed = used.map(|(partition, _)| partition).filter(|new| self.claim(new).is_none());
         let lost = claims.chain(unclaimed).map(ToString::to_string).filter(|name| !self.files.has(name));
 
         let mut folders = Vec::new();
