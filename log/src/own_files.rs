@@ -2,6 +2,8 @@
 //!
 //! A change that an earlier format version would misread also needs a new format version in the manifest's header.
 
+use std::path::Path;
+
 pub mod deletion_marker;
 mod murmur;
 pub mod removal_marker;
@@ -83,6 +85,11 @@ pub fn contains(place: Place, name: &str) -> bool {
             (Some(rest), Match::Name) => matches!(rest, "" | ".tmp" | ".cut") || rest.starts_with(".cut."),
         }
     })
+}
+
+/// Returns the directory that contains `folder`.
+pub(crate) fn parent_of(folder: &Path) -> &Path {
+    folder.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use rustix::fs::OFlags;
 
@@ -16,6 +15,7 @@ use crate::os::file_system::FileSystem;
 use crate::os::located::{Attributes, Link, Located};
 use crate::os::platform::{self, HANDLE};
 use crate::sync::DiskId;
+use crate::sync::Ordering;
 use crate::sync::real;
 
 thread_local! {

@@ -52,6 +52,7 @@ pub(crate) use super::partition::PartitionStore;
 pub(crate) use super::partition::claims::Claim;
 pub(crate) use super::partition::tail::Tail;
 pub(crate) use crate::files::manifest::{PartitionClaim, SegmentClaim, Visitor, check_version};
+pub(crate) use crate::inspect::read_only::new_topics::read_topic_lines;
 
 /// The resume point of a log that is being closed.
 pub(crate) type ClosingPoint = (Key, UnsyncedPoint);

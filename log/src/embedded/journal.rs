@@ -215,9 +215,11 @@ impl SharedJournal {
     ///
     /// The caller holds the configuration, so each checkpoint that could free the entry finds it there.
     pub(crate) fn try_commit(&self, entry: &[u8]) -> Result<bool> {
-        let Some(journal) = self.created().filter(|_| !self.is_retaining.load(Ordering::Relaxed)) else {
+        if self.is_retaining.load(Ordering::Relaxed) {
             return Ok(false);
-        };
+        }
+        let Some(journal) = self.created() else { return Ok(false) };
+
         match as_foreground(|| journal.commit(entry)) {
             Err(error @ kseg_journal::Error::Io(_)) => Err(self.convert(&error)),
             committed => Ok(committed.is_ok()),

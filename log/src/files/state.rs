@@ -29,8 +29,8 @@ use kseg_segment::{BatchReader, FileKind, Suffix, file_name};
 use crate::error::{Error, Result};
 use crate::files::legacy;
 use crate::files::segment_names::parse_own_name;
-use crate::inspect::read_only::lone::parent_of;
 use crate::own_files;
+use crate::own_files::parent_of;
 
 /// The contents of the checkpoint file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -21,6 +21,7 @@ pub(crate) mod left_over;
 pub(crate) mod lone;
 #[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod losses;
+pub(crate) mod new_topics;
 pub(crate) mod newest;
 #[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod offloaded;

@@ -33,7 +33,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "io-backends/src",
-        "guides, custom, internal > testing > spec > engine > group > append > access, file_limit, persist, slot_file, wrapper > file_name > backend > os > ticket > op > append_plan, align > error > escape, sync, units",
+        "guides, custom, internal > testing > spec > engine > group > append > access, persist, slot_file, wrapper > file_limit > at_open, file_name > backend > os > ticket > op > append_plan, align > error > escape, sync, units",
     ),
 ];
 

@@ -14,11 +14,11 @@ use crate::error::Result;
 use crate::error::class::is_permission_denied;
 use crate::files::manifest::Condition;
 use crate::inspect::read_only::left_over::{LEFT_OVER, left_over_in};
-use crate::inspect::read_only::lone::parent_of;
 use crate::inspect::read_only::snapshot::{DirSnapshot, FolderState};
 use crate::kafka::dir::DirInner;
 use crate::kafka::dir::remove_in_place::move_partition_folder;
 use crate::kafka::topic_name::{DirKind, dir_name, parse_dir_name};
+use crate::own_files::parent_of;
 use crate::own_files::{self, PENDING, Place};
 use crate::runtime::random::unique;
 

@@ -204,13 +204,14 @@ impl Entry {
 pub struct Topics(pub BTreeMap<String, Topic>);
 
 impl Topics {
-    /// Reads the file and applies the change log.
-    pub(crate) fn read(backend: &dyn Backend, dir: &Path, defaults: &LogConfig) -> Result<Topics> {
+    /// Reads the file, and applies the journal's `lines` and the change log.
+    pub(crate) fn read(backend: &dyn Backend, dir: &Path, lines: &TopicLines) -> Result<Topics> {
         // A writer replaces the file before it removes the log, so this order misses no change.
-        let lines = TopicLines::read(backend, dir)?;
+
         let changes = file_limits::TOPICS.read(backend.names(), &dir.join(topic_changes::TOPIC_CHANGES))?;
         let file = file_limits::TOPICS.read(backend.names(), &dir.join(TOPICS))?;
-        Ok(Topics::parse_with_saved(file.as_deref(), changes.as_deref(), &lines, dir, defaults)?.0)
+        Ok(Topics::parse_with_saved(file.as_deref(), changes.as_deref(), lines, dir, &LogConfig::default())?
+            .0)
     }
 
     /// Returns whether the file in `root` is missing or malformed. One with a later version is neither.
@@ -221,12 +222,12 @@ impl Topics {
         let is_newer = serde_json::from_slice::<serde_json::Value>(&bytes)
             .is_ok_and(|file| file["version"].as_u64() > Some(VERSION.into()));
         Ok(!is_newer
-            && matches!(Topics::read(backend, root, &LogConfig::default()), Err(Error::Topics { .. })))
+            && matches!(Topics::read(backend, root, &TopicLines::default()), Err(Error::Topics { .. })))
     }
 
     /// Works like [`read`](Self::read), but treats malformed files as empty.
-    pub(crate) fn read_or_empty(backend: &dyn Backend, dir: &Path) -> Result<Topics> {
-        match Topics::read(backend, dir, &LogConfig::default()) {
+    pub(crate) fn read_or_empty(backend: &dyn Backend, dir: &Path, lines: &TopicLines) -> Result<Topics> {
+        match Topics::read(backend, dir, lines) {
             Err(Error::Topics { .. }) => Ok(Topics::default()),
             topics => topics,
         }
@@ -380,7 +381,7 @@ mod tests {
             assert!(is_found && manifest_sequence(&damaged).is_none(), "byte {at}");
         }
 
-        let read = Topics::read(&*backend, Path::new("/"), &LogConfig::default()).expect("read");
+        let read = Topics::read(&*backend, Path::new("/"), &TopicLines::default()).expect("read");
         assert_eq!(read, topics);
         assert!(read.0["orders"].log_config(&LogConfig::default()).expect("config").cleanup_policy.compact);
     }

@@ -18,6 +18,7 @@ use crate::files::dir_lock::LOCK;
 use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::inspect::read_only::left_over::has;
 use crate::kafka::topic_name::{DirKind, parse_dir_name, standalone_partition};
+use crate::own_files::parent_of;
 use crate::own_files::{CONFIG, MANIFEST, ROLLING_CHECKPOINT, STATE, TOPICS};
 
 /// The files of which a data directory has at least one. A `Journaled` has a journal too, and many programs have a `.lock`.
@@ -103,11 +104,6 @@ pub(crate) fn data_dir_of_listed(
         }
     }
     data_dir_of(backend, folder)
-}
-
-/// Returns the directory that contains `folder`.
-pub(crate) fn parent_of(folder: &Path) -> &Path {
-    folder.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Returns the real path of `folder` if a path such as `.` hides its name, or a symbolic link hides its data directory.

@@ -16,8 +16,8 @@ use crate::files::offset_checkpoint::OffsetCheckpoint;
 use crate::inspect::gap::{Gap, GapStatus, Marks};
 use crate::inspect::read_only::cache::{ReadCache, settled_stamps};
 use crate::inspect::read_only::journal::locate;
+use crate::inspect::read_only::new_topics::read_topic_lines;
 use crate::inspect::read_only::snapshot::Stamp;
-use crate::kafka::config::LogConfig;
 use crate::kafka::record_reader::LogSource;
 use crate::own_files::MANIFEST;
 use crate::own_files::{TOPIC_CHANGES, TOPICS};
@@ -65,7 +65,7 @@ pub fn is_loss(backend: &dyn Backend, dir: &Path, gap: Range<Offset>) -> bool {
 fn check_gap(backend: &dyn Backend, dir: &Path, gap: Range<Offset>, cache: Option<&ReadCache>) -> Result<()> {
     let Some((parent, partition)) = locate(dir) else { return Ok(()) };
     let read_policy = || -> Result<bool> {
-        let topics = Topics::read(backend, &parent, &LogConfig::default())?;
+        let topics = Topics::read(backend, &parent, &read_topic_lines(backend, &parent)?)?;
         let topic = topics.0.get(&partition.topic);
         // A store keeps the key after compaction is switched off.
         Ok(topic.is_some_and(|topic| topic.id != Uuid::ZERO && !topic.config.contains_key("cleanup.policy")))

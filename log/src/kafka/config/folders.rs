@@ -11,6 +11,7 @@ use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 
 use super::has_broker_files;
+use crate::embedded::hooks;
 use crate::error::Result;
 use crate::files::config::topics_file::Topics;
 
@@ -49,7 +50,7 @@ pub fn new_topics(
         return Ok(new);
     }
 
-    let topics = Topics::read_or_empty(backend, root)?;
+    let topics = Topics::read_or_empty(backend, root, &hooks::read_topic_lines(backend, root)?)?;
     for (partition, id) in unlisted {
         let folder = root.join(partition.to_string());
         let is_foreign = !topics.0.contains_key(&partition.topic)

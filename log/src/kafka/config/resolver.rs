@@ -17,6 +17,7 @@ use super::resolved::{BROKER_DEFAULTS, DEFAULTS, Layer, POLICY, Settings, TIERED
 use super::sources::{BrokerSources, has_broker_files};
 use super::tiering::{Evidence, log_starts};
 use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig};
+use crate::embedded::hooks;
 use crate::error::{ConfigError, Error, Result};
 use crate::file_limits;
 use crate::files::config::folder_settings;
@@ -130,7 +131,7 @@ impl ConfigResolver {
     ) -> Result<Self> {
         let names = backend.names();
         // A writer replaces the file before it removes the log, so this order misses no change.
-        let lines = &TopicLines::read(backend, dir)?;
+        let lines = &hooks::read_topic_lines(backend, dir)?;
         let changes = file_limits::TOPICS.read(names, &dir.join(TOPIC_CHANGES))?;
         let topics = file_limits::TOPICS.read(names, &dir.join(TOPICS))?;
         let has_broker_files = has_broker_files(backend, dir)?;

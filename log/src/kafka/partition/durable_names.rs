@@ -10,8 +10,8 @@ use kseg_format::Offset;
 use kseg_io_backends::Verdict;
 
 use crate::error::{Error, Result};
-use crate::inspect::read_only::lone::parent_of;
 use crate::kafka::partition::Inner;
+use crate::own_files::parent_of;
 use crate::sync::Ordering;
 
 impl Inner {

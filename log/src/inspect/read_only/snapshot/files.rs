@@ -23,12 +23,13 @@ use super::{LOADS, Stamp};
 use crate::error::{Error, Result};
 use crate::file_limits;
 use crate::files::config::topic_changes::ChangeLog;
-use crate::files::config::topic_lines::{Found, TopicLines};
+use crate::files::config::topic_lines::TopicLines;
 use crate::files::config::topics_file::{Topics, manifest_sequence};
 use crate::files::dir_lock;
 use crate::files::manifest::Condition;
 use crate::files::manifest::Stored;
 use crate::files::offset_checkpoint::CHECKPOINTS;
+use crate::inspect::read_only::new_topics::{Found, lines_after};
 use crate::kafka::config::LogConfig;
 use crate::own_files::OLD_RESUME_POINTS;
 use crate::own_files::{MANIFEST, OUTDATED_MANIFEST, TOPIC_CHANGES, TOPICS};
@@ -200,7 +201,10 @@ impl Files {
         files.topics.read(&**backend, root.join(TOPICS), file_limits::TOPICS).ok()?;
 
         let stored = &files.manifest().ok()?.manifest;
-        let mark = stored.journal.filter(|_| stored.close.is_some_and(|close| close.is_journal_spent))?;
+        if !stored.close?.is_journal_spent {
+            return None;
+        }
+        let mark = stored.journal?;
         let journal = Journal::resume(Arc::clone(backend), root, mark, journal_bytes).ok()??;
         files.ending = Some(Ending::AtMark);
         Some((files, KeptFiles { manifest, journal }))
@@ -257,7 +261,7 @@ impl Files {
     fn read_lines(&mut self, backend: &dyn Backend) -> bool {
         let Ok(Stored { manifest, .. }) = self.manifest() else { return false };
         let Found { lines, used, error } = if manifest.is_store || !self.has_whole_manifest() {
-            TopicLines::after(backend, &self.root, manifest, self.topics.get().unwrap_or_default())
+            lines_after(backend, &self.root, manifest, self.topics.get().unwrap_or_default())
         } else {
             Found::default()
         };
