@@ -87,6 +87,9 @@ impl Segment {
             if let Some(entry) = self.note_batch(&mut tail, start, first)? {
                 self.index(&mut tail, &[entry])?;
             }
+            if start == 0 {
+                self.anticipate_close(first);
+            }
             return Ok(start);
         }
         let start = self.write(largest, batches.clone())?;
@@ -112,6 +115,14 @@ impl Segment {
         let start = self.log.append(batches)?;
         self.remember_next_offset(largest.next());
         Ok(start)
+    }
+
+    /// Fills the slot of a new time index with the entry that a close adds if `batch` stays the only one.
+    #[cold]
+    fn anticipate_close(&self, batch: BatchSummary) {
+        let Some(newest) = batch.newest else { return };
+        let offset = (batch.last.get() - self.base.get()) as u32;
+        self.indexes().time.fill_slot([&newest.get().to_be_bytes()[..], &offset.to_be_bytes()].concat());
     }
 
     /// Applies recovery's rules for framing and order to the headers of an append. Returns the first batch.

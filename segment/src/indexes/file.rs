@@ -100,6 +100,8 @@ struct FileState {
     written: usize,
     /// Whether the first entry is known to have disk space.
     has_slot: bool,
+    /// The bytes of that space, if they are an entry that the index does not have yet.
+    slot: Option<Vec<u8>>,
     kept: KeptFile,
 }
 
@@ -121,7 +123,13 @@ impl OpenIndex {
             prefers_map,
             is_map_due: prefers_map,
             is_unsaved: false,
-            file: Mutex::new(FileState { len, written: used, has_slot: used > 0, kept: KeptFile::default() }),
+            file: Mutex::new(FileState {
+                len,
+                written: used,
+                has_slot: used > 0,
+                slot: None,
+                kept: KeptFile::default(),
+            }),
         }
     }
 

@@ -206,7 +206,8 @@ fn a_new_topic_stays_within_its_budget() {
     let runs = trace(|folder| {
         let path = folder.join("store");
         append_to_store(&path);
-        let store = open_store(&path);
+        // On a busy machine, maintenance would otherwise run meanwhile.
+        let store = Store::builder().maintenance_interval(Duration::MAX).open(&path).unwrap();
         counted(|| {
             for topic in 0..TOPICS {
                 let topic = store.topic(&format!("new{topic}")).unwrap();

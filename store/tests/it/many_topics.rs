@@ -302,7 +302,7 @@ fn check_readers_of_changes(has_journal: bool) {
     let store = if has_journal { with_topics(disk.clone(), MANY) } else { with_logged_topics(disk.clone()) };
     store.topic_with(&name(MANY - 1), TopicConfig::new().compacted(true)).unwrap();
     store.delete_topic(&name(0)).unwrap();
-    assert_eq!(read_file(&*disk, CHANGES).is_none(), has_journal);
+    assert!(read_file(&*disk, CHANGES).is_some());
     let check = |backend: Arc<dyn Backend>| {
         let resolver = ConfigResolver::read(&*backend, "/data".as_ref(), &ConfigSources::default()).unwrap();
         assert!(resolver.topic(&name(MANY - 1)).effective().cleanup_policy.compact);

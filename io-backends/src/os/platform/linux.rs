@@ -3,6 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
 use std::num::NonZeroU32;
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -71,26 +72,35 @@ pub(crate) fn attributes(at: &Located<'_>, link: Link) -> io::Result<Attributes>
 
 /// Returns the names and types in a directory that has not been read yet, without `.` and `..`.
 pub(crate) fn list(dir: &File) -> io::Result<Vec<(OsString, FileType)>> {
-    const FEW: usize = 128;
-
     let mut entries = Vec::new();
-    // The large buffer takes about 25,000 entries. It would fragment the heap if each partition's folder got one.
-    for bytes in [8 << 10, 1 << 20] {
-        let mut buffer = Vec::with_capacity(bytes);
-        let mut reader = RawDir::new(dir, buffer.spare_capacity_mut());
-        while bytes > 8 << 10 || entries.len() < FEW || !reader.is_buffer_empty() {
-            let entry = match reader.next() {
-                // The directory has ended, or has been removed.
-                None | Some(Err(Errno::NOENT)) => return Ok(entries),
-                Some(Err(Errno::INTR)) => continue,
-                Some(entry) => entry?,
-            };
-            if ![c".", c".."].contains(&entry.file_name()) {
-                entries.push((OsStr::from_bytes(entry.file_name().to_bytes()).to_owned(), entry.file_type()));
-            }
+    // A large buffer for each partition's folder would fragment the heap.
+    let has_ended = list_into(&mut entries, RawDir::new(dir, &mut [MaybeUninit::uninit(); 8 << 10]), 128)?;
+    if !has_ended {
+        // One call returns about 25,000 entries. Only the pages that it fills take memory.
+        let mut buffer = Vec::with_capacity(1 << 20);
+        list_into(&mut entries, RawDir::new(dir, buffer.spare_capacity_mut()), usize::MAX)?;
+    }
+    Ok(entries)
+}
+
+/// Reads until the directory ends, or until there are `enough` entries and the buffer is empty. Returns whether it has ended.
+fn list_into(
+    entries: &mut Vec<(OsString, FileType)>,
+    mut reader: RawDir<'_, &File>,
+    enough: usize,
+) -> io::Result<bool> {
+    while entries.len() < enough || !reader.is_buffer_empty() {
+        let entry = match reader.next() {
+            // With an error, the directory has been removed.
+            None | Some(Err(Errno::NOENT)) => return Ok(true),
+            Some(Err(Errno::INTR)) => continue,
+            Some(entry) => entry?,
+        };
+        if ![c".", c".."].contains(&entry.file_name()) {
+            entries.push((OsStr::from_bytes(entry.file_name().to_bytes()).to_owned(), entry.file_type()));
         }
     }
-    unreachable!("the large buffer is used until the directory ends")
+    Ok(false)
 }
 
 fn system_time(time: StatxTimestamp) -> Option<SystemTime> {

@@ -12,7 +12,7 @@ use crate::error::Result;
 use crate::file_limits;
 use crate::files::chunk::Chunk;
 use crate::files::config::topic_lines::TopicLines;
-use crate::files::config::topics_file::is_altered;
+use crate::files::config::topics_file::manifest_sequence;
 use crate::files::manifest::{Manifest, Stored};
 use crate::own_files::MANIFEST;
 
@@ -36,14 +36,14 @@ pub(crate) fn read_topic_lines(backend: &dyn Backend, root: &Path) -> Result<Top
 
 /// Returns the lines of `manifest`, and those of the journal's frames that it may lack, up to the first error.
 ///
-/// With an unaltered `file`, a frame counts only if it adds to that version of `kseg-topics.json`.
+/// With an intact `file`, a frame counts only if it adds to that version of `kseg-topics.json`.
 pub(crate) fn lines_after(
     backend: &dyn Backend,
     root: &Path,
     manifest: &Manifest,
     file: Option<&[u8]>,
 ) -> Found {
-    let base = LazyCell::new(|| file.filter(|file| !is_altered(file)).map(crc32c::crc32c));
+    let base = LazyCell::new(|| file.filter(|file| manifest_sequence(file).is_some()).map(crc32c::crc32c));
     let mut found = Found { lines: manifest.topic_lines.clone(), ..Found::default() };
     let add = |event: Event<'_>, _| {
         let (Event::Entry(mut entry) | Event::LostEntry(mut entry)) = event else { return };

@@ -37,6 +37,7 @@ impl<K: Kind> LazyIndex<K> {
             return Ok(());
         }
 
+        state.slot = None;
         let file = open_file(&mut state)?;
         while state.written < used {
             let end = used.min(state.written + WRITE_MAX);
@@ -95,7 +96,7 @@ impl<K: Kind> LazyIndex<K> {
             && self.is_new
             && let Ok(file) = self.open_for_change(&mut state)
         {
-            // The close of a short run writes the entry.
+            // For `fill_slot`.
             state.kept.keep(&*self.backend, &file);
         }
         let Some(file) = state.kept.get() else { return false };
@@ -109,13 +110,29 @@ impl<K: Kind> LazyIndex<K> {
         state.has_slot
     }
 
+    /// Replaces the zeros of a new file with `entry`, and closes it. A trim that finds only this entry then needs no I/O.
+    pub(crate) fn fill_slot(&self, entry: Vec<u8>) {
+        let Some(open) = self.open.as_ref().filter(|open| self.is_new && !open.prefers_map) else { return };
+        let mut state = open.file.lock();
+        let Some(file) = std::mem::take(&mut state.kept).get() else { return };
+
+        if state.written == 0 && state.len == entry.len() as u64 {
+            state.slot = write_at(&*file, 0, entry.clone()).ok().map(|()| entry);
+        }
+    }
+
     /// Makes `entry` the only contents of the file. For this call, a store can use its reserve.
     fn overwrite(&self, entry: &[u8]) -> Result<()> {
         let Some(open) = &self.open else { return Ok(()) };
         self.changed.store(true, Ordering::Relaxed);
         self.backend.names().write(&self.path, entry, false)?;
-        *open.file.lock() =
-            FileState { len: entry.len() as u64, written: 0, has_slot: true, kept: KeptFile::default() };
+        *open.file.lock() = FileState {
+            len: entry.len() as u64,
+            written: 0,
+            has_slot: true,
+            slot: None,
+            kept: KeptFile::default(),
+        };
         Ok(())
     }
 
@@ -157,12 +174,19 @@ impl<K: Kind> LazyIndex<K> {
 
     fn trim_file(&mut self) -> Result<()> {
         let Some(open) = &self.open else { return Ok(()) };
-        // The next open checks an index that gets its first entries through a kept descriptor.
-        let is_first_write = self.is_new && !self.is_written() && {
-            let state = open.file.lock();
-            state.written == 0 && state.kept.get().is_some()
-        };
-        if (self.has_changed() || !self.is_written()) && !is_first_write {
+        let mut state = open.file.lock();
+        let is_only = state.written == 0 && open.used() == K::ENTRY_LEN && state.len == K::ENTRY_LEN as u64;
+        if let Some(slot) = state.slot.take()
+            && is_only
+            && slot == open.copy(0..K::ENTRY_LEN)
+            && self.has_changed_only_last_block()
+        {
+            state.written = K::ENTRY_LEN;
+            return Ok(());
+        }
+        drop(state);
+
+        if self.has_changed() || !self.is_written() {
             // Another program may have changed the length, or removed the file.
             let found = self.file_len()?.unwrap_or(u64::MAX);
             let mut state = open.file.lock();
@@ -202,7 +226,8 @@ impl<K: Kind> LazyIndex<K> {
         self.backend.names().remove(&self.path)?;
 
         if let Some(open) = &self.open {
-            *open.file.lock() = FileState { len: 0, written: 0, has_slot: false, kept: KeptFile::default() };
+            *open.file.lock() =
+                FileState { len: 0, written: 0, has_slot: false, slot: None, kept: KeptFile::default() };
         }
         self.set_unsaved(true);
         Ok(())
@@ -267,6 +292,7 @@ impl<K: Kind> LazyIndex<K> {
         set_len(&*self.open_for_change(&mut state)?, len as u64)?;
         state.len = len as u64;
         state.has_slot &= len > 0;
+        state.slot = None;
         Ok(())
     }
 

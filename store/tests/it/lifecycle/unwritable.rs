@@ -245,6 +245,8 @@ fn power_loss_next_to_an_unwritable_topic_keeps_whole_transactions() {
             let fixture = Fixture::new(disk.clone());
             let Fixture { store, stuck, other, .. } = &fixture;
             let third = first(store, "third", TopicConfig::new());
+            // The frame of the new topic would take the place of a commit.
+            store.flush_to_segments().unwrap();
             disk.cut_at(disk.calls() + call);
 
             // The records reach both files of the journal before the first checkpoint fails.
