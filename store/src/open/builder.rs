@@ -380,7 +380,7 @@ impl StoreBuilder {
             return Ok(Store { shared, recovery });
         }
 
-        let is_undisturbed = shared.catalog.dir.was_undisturbed();
+        let is_undisturbed = shared.catalog.dir.trusts_folders();
         let has = |name: &str| entries.iter().any(|entry| entry.name == name);
 
         shared.catalog.reserve.start(shared.catalog.partitions_with_spares(), !is_undisturbed);

@@ -35,7 +35,7 @@ impl Positions {
     /// Reads the positions when the store opens, and returns warnings. If they are unreadable, later calls return the error.
     pub(crate) fn load(&self, catalog: &Catalog, start_of: StartOf<'_>) -> Result<Vec<String>> {
         let queue = catalog.get(TOPIC).map(|topic| first_queue(&topic)).transpose()?;
-        let has_none = catalog.dir.was_undisturbed() && queue.is_none() && catalog.failure(TOPIC).is_none();
+        let has_none = catalog.dir.trusts_folders() && queue.is_none() && catalog.failure(TOPIC).is_none();
         let snapshot = match if has_none {
             Ok(None)
         } else {

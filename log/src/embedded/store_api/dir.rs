@@ -83,7 +83,7 @@ impl StoreDir {
     }
 
     /// Returns whether the store was closed, and its shared files were as that close had left them.
-    pub fn was_undisturbed(&self) -> bool {
+    pub fn trusts_folders(&self) -> bool {
         self.inner.store.trusts_folders
     }
 
