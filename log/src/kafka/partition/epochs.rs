@@ -89,10 +89,16 @@ impl Inner {
         let epochs = self.epochs.read();
         let version = self.epochs.version();
         let text = (*stored != EpochFile::Has(version)).then(|| print_epochs(epochs.entries()));
-        let is_implied = self.mode.is_only_copy() && epochs.entries() == [FIRST_EPOCH];
+        let first_start = match epochs.entries() {
+            [only] if self.mode.is_only_copy() && only.epoch == FIRST_EPOCH.epoch => Some(only.start_offset),
+            [] if self.mode.has_reserve() => Some(Offset::ZERO),
+            _ => None,
+        };
         drop(epochs);
 
         if let Some(text) = text {
+            let is_implied =
+                first_start.is_some_and(|start| start == Offset::ZERO || self.saves_reserve(start));
             let was_empty = std::mem::replace(&mut *stored, EpochFile::Unknown) == EpochFile::Empty;
             if !(is_implied && (was_empty || self.has_empty_epoch_file()?)) {
                 file_limits::CHECKPOINT.replace(
@@ -122,6 +128,17 @@ impl Inner {
             Err(full) if full.is_disk_full() && self.has_empty_epoch_file()? => self.clear_epoch_file(full),
             written => written,
         }
+    }
+
+    /// Returns whether a store on a full disk leaves an empty file as it is, although its first epoch has moved to `start`.
+    ///
+    /// The entry would take a block of the reserve. Only after retention can it be the sole evidence of the log start.
+    fn saves_reserve(&self, start: Offset) -> bool {
+        let has_other_evidence = || {
+            self.has_unwritten_epoch.load(Ordering::Acquire)
+                || self.segments().as_slice().first().is_some_and(|first| first.base_offset() < start)
+        };
+        self.mode.has_reserve() && has_other_evidence() && self.has_less_space_than(TRIM_SPACE_MIN)
     }
 
     /// Works like [`write_epochs`](Self::write_epochs). On a full disk it empties the file, so that the next open finds the
