@@ -14,7 +14,7 @@ use kseg_io_backends::{Backend, Overlay, StdBackend};
 use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::directory::{DirContents, DirKind, parse_dir_name};
 use kseg_log::internal::inspect::LEFT_OVER;
-use kseg_log::internal::store::{forget_journal, open_for_tool};
+use kseg_log::internal::store::{open_for_tool, open_preview};
 use kseg_log::internal::{inspect, own_files};
 use kseg_log::{Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 use kseg_repair::Severity;
@@ -83,11 +83,11 @@ impl DataDir {
     ) -> Result<DataDir> {
         let backend = options.backend.clone();
         let before = list(&*backend, path).unwrap_or_default();
-        if access == Access::ReadOnly && !before.is_empty() {
-            // This only hides the files. A replay in memory would race with a running writer, so `open_log` checks instead.
-            forget_journal(&backend, path)?;
-        }
-        let dir = open_for_tool(path, LogDirOptions { sources: sources.clone(), ..options })?;
+        // A preview lacks the journal's records, so `open_log` checks for them.
+        let open =
+            if access == Access::ReadOnly && !before.is_empty() { open_preview } else { open_for_tool };
+        let dir = open(path, LogDirOptions { sources: sources.clone(), ..options })?;
+
         let config = dir.resolver();
         let known = KnownSources {
             is_zookeeper: config.is_zookeeper_dir(),

@@ -1,5 +1,6 @@
 //! `kseg topics`: the topics of a data directory and their configuration.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -257,9 +258,16 @@ fn change<T>(
 /// Reads the directory's topics without changing it, and reports unreadable partitions.
 fn survey(dir: &Path, sources: &ConfigSources) -> Result<(TopicSurvey, ConfigResolver, KnownSources)> {
     let options = LogDirOptions::new(Access::ReadOnly.backend());
-    let (found, resolver, known) = data_dir::with(dir, Access::ReadOnly, options, sources, |data| {
+    let (mut found, resolver, known) = data_dir::with(dir, Access::ReadOnly, options, sources, |data| {
         Ok((data.dir.survey()?, data.dir.resolver(), data.known))
     })?;
+    // A writer may have created further folders since the settings were read.
+    let with_folders =
+        BTreeSet::from_iter(resolver.partitions().into_iter().map(|partition| partition.topic));
+    let is_known = |name: &String| resolver.topics.0.contains_key(name) || with_folders.contains(name);
+    found.topics.retain(|name, _| is_known(name));
+    found.failed.retain(|(partition, _)| is_known(&partition.topic));
+
     for (partition, error) in &found.failed {
         errln!("kseg: {partition}: {error}");
     }

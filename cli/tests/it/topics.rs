@@ -1,6 +1,7 @@
 //! Topics of a standalone data directory.
 
 use kseg_log::internal::own_files::deletion_marker;
+use kseg_store::{Store, TopicConfig};
 
 use crate::fixture::Fixture;
 use crate::run::{all, bad, folder, good, kseg_in};
@@ -181,4 +182,31 @@ fn an_interrupted_deletion_can_be_repeated() {
     f.ok("topics delete d t");
     assert!(!f.path(&marker).exists() && !f.path("d/t-1").exists());
     f.run("topics delete d t", "", 1);
+}
+
+#[test]
+fn topics_are_listed_while_a_store_changes_them() {
+    let dir = folder();
+    let store = Store::open(dir.path().join("data")).unwrap();
+    store.topic("stays").unwrap();
+
+    std::thread::scope(|threads| {
+        let reader = threads.spawn(|| {
+            for action in ["list", "describe"].repeat(crate::sample::size(10, 40)) {
+                let output = kseg_in(dir.path(), &["topics", action, "data"], b"");
+                let (printed, errors) = (text(output.stdout), text(output.stderr));
+                assert!(output.status.success() && errors.is_empty(), "{action}: {errors}");
+                assert!(printed.contains("stays") && !printed.contains("unknown"), "{printed}");
+            }
+        });
+
+        for round in (0..).take_while(|_| !reader.is_finished()) {
+            let name = format!("t{round}");
+            store.topic_with(&name, TopicConfig::new().partitions(2)).unwrap();
+            store.topic_with(&name, TopicConfig::new().partitions(2).retention_bytes(1 << 20)).unwrap();
+            if round > 1 {
+                store.delete_topic(&format!("t{}", round - 2)).unwrap();
+            }
+        }
+    });
 }

@@ -81,6 +81,11 @@ pub fn open_for_tool(path: &Path, options: LogDirOptions) -> Result<LogDir> {
     LogDir::open_protected(path, options)
 }
 
+/// Works like [`open_for_tool`] on a backend that keeps its writes in memory. A writer may be running, so the journal is not replayed.
+pub fn open_preview(path: &Path, options: LogDirOptions) -> Result<LogDir> {
+    LogDir::open_preview(path, options)
+}
+
 /// Discards the entries of the journal in `root` without a replay, and the manifest's claim to it. A closed store stays closed.
 pub fn forget_journal(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
     LogDir::forget_journal(backend, root)

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::kafka::dir::open::LockedDir;
 use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
 use kseg_format::{TopicPartition, Uuid};
@@ -80,6 +81,34 @@ impl LogDir {
 
     /// See [`open_for_tool`](crate::embedded::store_api::open_for_tool).
     pub(crate) fn open_protected(path: &Path, options: LogDirOptions) -> Result<LogDir> {
+        LogDir::prepare_protected(path, options)?.begin()
+    }
+
+    /// See [`open_preview`](crate::embedded::store_api::open_preview).
+    pub(crate) fn open_preview(path: &Path, options: LogDirOptions) -> Result<LogDir> {
+        // From the next step on, the backend keeps one version of the manifest, while a writer can change the topics.
+        let backend = &*options.backend;
+        let snapshot = DirSnapshot::read(backend, path)?;
+        if snapshot.topics().is_ok()
+            && let Some(loss) = snapshot.topic_losses(backend)?.into_iter().next()
+        {
+            return Err(loss.into());
+        }
+        LogDir::forget_journal(&options.backend, path)?;
+
+        let locked = LogDir::prepare_protected(path, options)?;
+        let dir = &locked.0;
+        let mut config = dir.config.lock();
+        config.omit_new_topics(&*dir.options.backend, path)?;
+        let claimed =
+            dir.shared.store.manifest.read(|manifest| Vec::from_iter(manifest.topics.keys().cloned()));
+        dir.claim_topics(&config, &claimed);
+        drop(config);
+
+        locked.begin()
+    }
+
+    fn prepare_protected(path: &Path, options: LogDirOptions) -> Result<LockedDir> {
         let mut options = LogDirOptions { protect_durable_records: true, sync_before_roll: true, ..options };
         let mut opening = Opening::new(Mode::Replica, &mut options);
         let has = |name| options.backend.names().stat(&path.join(name)).is_ok_and(|stat| stat.is_some());
@@ -90,7 +119,7 @@ impl LogDir {
 
         let locked = LogDir::prepare_with(path, options, opening, dir_lock::lock)?;
         locked.check_standalone_logs_are_closed()?;
-        locked.begin()
+        Ok(locked)
     }
 }
 

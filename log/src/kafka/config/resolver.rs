@@ -109,7 +109,7 @@ impl ConfigResolver {
     }
 
     /// Leaves out the topics that a running store created after its entries were read. Their folders look like a broker's.
-    fn omit_new_topics(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
+    pub(crate) fn omit_new_topics(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
         let unlisted = self.folder_ids.topics().filter(|topic| !self.topics.0.contains_key(*topic));
         let identified = unlisted.filter_map(|topic| {
             let (index, id) = self.folder_ids.first_id(topic)?;
