@@ -82,9 +82,16 @@ impl Caller {
 
         for (input, end) in inputs.iter().zip(ends) {
             let offset = consumer.next_offsets()[&input.place.index];
-            // A consumer passes the lost offsets at the end of a partition.
-            let passed =
-                (0..offset).rev().take_while(|&passed| offset >= end && self.is_lost(input.place, passed));
+            // A consumer passes the lost offsets at the end of a partition, and the compacted ones before them.
+            let mut passed = Vec::new();
+            for earlier in (0..offset).rev().take_while(|_| offset >= end) {
+                let is_compacted =
+                    !passed.is_empty() && input.plan.is_compacted && input.partition.get(earlier)?.is_none();
+                if !is_compacted && !self.is_lost(input.place, earlier) {
+                    break;
+                }
+                passed.push(earlier);
+            }
 
             let mut is_explained = false;
             for from in std::iter::once(offset).chain(passed) {

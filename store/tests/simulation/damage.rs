@@ -15,6 +15,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use crate::driver::IDLE;
 use bytes::Bytes;
 use fastrand::Rng;
 use kseg_format::metadata_files::PartitionMetadata;
@@ -26,6 +27,9 @@ use crate::layout::{Frame, batches, frames};
 use crate::oracle::Tick;
 use crate::plan::Choose;
 use crate::run::{ROOT, Run};
+
+/// The length of a topic id as text.
+const ID_LEN: usize = 22;
 
 pub(crate) const POSITIONS_FOLDER: &str = "__kseg_positions-0";
 
@@ -225,32 +229,39 @@ impl Run {
         self.note_lost_topics();
     }
 
-    /// Notes whether the journal is damaged, and was the only file that had the entry of a topic.
-    pub(crate) fn note_lost_topics(&self) {
-        let oracle = self.oracle.get();
-        let journals = Vec::from_iter(oracle.damage.iter().filter(|damage| damage.target == Target::Journal));
-        let has =
-            |bytes: &[u8], text: &str| bytes.windows(text.len()).any(|window| window == text.as_bytes());
-        let positions = POSITIONS_FOLDER.trim_end_matches("-0");
+    /// Returns the names of all topics that the store can have.
+    pub(crate) fn topic_names(&self) -> impl Iterator<Item = &'static str> {
+        self.config
+            .topics
+            .iter()
+            .map(|topic| topic.name)
+            .chain([IDLE, POSITIONS_FOLDER.trim_end_matches("-0")])
+    }
 
-        let mut topics =
-            Vec::from_iter(oracle.topic_ids().filter(|&(.., exists)| exists).map(|(id, ..)| id.to_owned()));
-        topics.extend(
-            journals.iter().any(|damage| has(&damage.original, positions)).then(|| positions.to_owned()),
-        );
-        let is_of_list = |damage: &Damage| damage.path.file_stem().is_some_and(|stem| stem == "kseg-topics");
-        let is_cause = !journals.is_empty() && !oracle.damage.iter().any(is_of_list);
-        drop(oracle);
-        if !is_cause {
+    /// Notes the topics whose entry only a damaged journal had.
+    pub(crate) fn note_lost_topics(&self) {
+        let damage = self.oracle.get().damage.clone();
+        if damage.iter().any(|one| one.path.file_stem().is_some_and(|stem| stem == "kseg-topics")) {
             return;
         }
 
         let read = |name| self.disk().names().read(&Path::new(ROOT).join(name), u64::MAX).ok().flatten();
-        let files = Vec::from_iter(
-            ["kseg-topics.json", "kseg-topics.changes", "kseg-manifest"].into_iter().filter_map(read),
-        );
-        let is_lost = topics.iter().any(|topic| !files.iter().any(|file| has(file, topic)));
-        self.host.get().circumstances.has_lost_new_topic |= is_lost;
+        for journal in damage.iter().filter(|one| one.target == Target::Journal) {
+            let files = Vec::from_iter(
+                ["kseg-topics.json", "kseg-topics.changes", "kseg-manifest"].into_iter().filter_map(read),
+            );
+            for name in self.topic_names() {
+                let line = format!(r#"["{name}",{{"id":""#);
+                let ids = positions_after(&journal.original, line.as_bytes())
+                    .filter_map(|at| journal.original.get(at..at + ID_LEN));
+                if ids
+                    .last()
+                    .is_some_and(|id| files.iter().all(|file| positions_after(file, id).next().is_none()))
+                {
+                    self.host.get().circumstances.lost_new_topics.insert(name);
+                }
+            }
+        }
     }
 
     /// Removes both files of a crashed store's journal, and perhaps its manifest. `all` are the store's files.
@@ -450,4 +461,9 @@ fn damaged_offsets(path: &Path, segment: &[u8], harm: Harm, next_base: Option<u6
         Harm::Truncate { len } => end_before(len)..end,
         Harm::Zero | Harm::Remove => base..end,
     }
+}
+
+/// Returns the position after each occurrence of `part`.
+fn positions_after(bytes: &[u8], part: &[u8]) -> impl Iterator<Item = usize> {
+    bytes.windows(part.len()).zip(part.len()..).filter(move |(window, _)| *window == part).map(|(_, end)| end)
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use crate::expected::Symptom;
 use fastrand::Rng;
 use kseg_io_backends::internal::env;
 use kseg_io_backends::internal::env::simulation::block_on;
@@ -29,7 +30,7 @@ const THREADS: usize = 4;
 /// The number of restarts after which a store without an operator must work.
 pub(crate) const RESTARTS: u32 = 3;
 /// The topic that makes a store wide. No call uses it.
-const IDLE: &str = "idle";
+pub(crate) const IDLE: &str = "idle";
 
 pub(crate) struct Driver {
     pub(crate) run: Arc<Run>,
@@ -165,7 +166,9 @@ impl Driver {
 
         for name in lost {
             if !run.has_damage(|damage| damage.path.file_stem().is_some_and(|stem| stem == "kseg-topics")) {
-                run.fail(Rule::Topics, format_args!("topic {name} has lost its undamaged settings"));
+                let symptom = run.topic_names().find(|known| known == name).map(Symptom::EntryIsLost);
+                let message = format!("topic {name} has lost its undamaged settings");
+                run.fail_with(Violation { rule: Rule::Topics, message, symptom });
             }
 
             let config = if name == IDLE {

@@ -3,6 +3,7 @@
 //! A violation is expected only if the run has had the cause of that failure, and the store shows its symptom. The seed then counts
 //! separately. Any other violation fails the test.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use kseg_io_backends::Call;
@@ -26,6 +27,8 @@ pub(crate) enum Symptom {
     ReaderFindsTopicDeleted,
     /// A reader reports a batch as corrupt that no damage has reached.
     UndamagedBatchIsCorrupt,
+    /// This topic is missing, or lacks settings or partitions.
+    EntryIsLost(&'static str),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +43,7 @@ pub(crate) enum Expected {
 }
 
 /// The events that can cause a known failure, since the store was last healthy.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Circumstances {
     pub(crate) has_met_full_disk: bool,
     has_emptied_manifest: bool,
@@ -49,8 +52,8 @@ pub(crate) struct Circumstances {
     pub(crate) has_lost_power: bool,
     /// Whether the disk was full during a recovery after a power loss.
     has_recovered_on_full_disk: bool,
-    /// Whether the journal was damaged while no other file had the entry of a topic.
-    pub(crate) has_lost_new_topic: bool,
+    /// The topics whose entry no other file had when the journal was damaged.
+    pub(crate) lost_new_topics: BTreeSet<&'static str>,
 }
 
 impl Circumstances {
@@ -85,6 +88,7 @@ impl Circumstances {
                 (Expected::LostPositionReport, self.has_lost_power_in_recovery && !damage.is_empty())
             }
             Symptom::UndamagedBatchIsCorrupt => (Expected::TornWriteKept, self.has_recovered_on_full_disk),
+            Symptom::EntryIsLost(name) => (Expected::NewTopicLost, self.lost_new_topics.contains(name)),
             Symptom::ReaderFindsTopicDeleted => {
                 let is_changed_id = |one: &Damage| is_flip(one) && one.path.ends_with("partition.metadata");
                 (Expected::ChangedIdTakenForNewTopic, damage.iter().any(is_changed_id))
@@ -128,27 +132,30 @@ mod tests {
         recovered.note_call(Call::Write, Path::new(SEGMENT), writer);
 
         let flip = |path, at| Damage::of_flip(path, at);
+        let without_jobs = Circumstances { lost_new_topics: ["jobs"].into(), ..Circumstances::default() };
         let cases = [
             (
                 UndamagedRecordsReportedLost,
-                full,
+                &full,
                 vec![flip("/data/kseg-manifest", 0)],
                 Some(ExpiryReportedAsLoss),
             ),
-            (UndamagedRecordsReportedLost, calm, vec![flip("/data/kseg-manifest", 0)], None),
-            (UndamagedRecordsReportedLost, full, vec![flip(SEGMENT, 30)], None),
-            (GAP, emptied, vec![], Some(UnknownLogStart)),
-            (GAP, full, vec![], None),
-            (GAP, without_expiry, vec![], None),
-            (UndamagedRecordsReportedLost, without_expiry, vec![flip("/data/kseg-manifest", 0)], None),
-            (Finding(Problem::OffsetGap, Severity::Error), emptied, vec![], None),
-            (CopyRefused, calm, vec![], Some(CopyAcrossMerge)),
-            (PositionMovedBackUnreported, interrupted, vec![flip(SEGMENT, 30)], Some(LostPositionReport)),
-            (PositionMovedBackUnreported, full, vec![flip(SEGMENT, 30)], None),
-            (ReaderFindsTopicDeleted, calm, vec![flip(ID_FILE, 21)], Some(ChangedIdTakenForNewTopic)),
-            (ReaderFindsTopicDeleted, calm, vec![flip(SEGMENT, 30)], None),
-            (UndamagedBatchIsCorrupt, recovered, vec![], Some(TornWriteKept)),
-            (UndamagedBatchIsCorrupt, full, vec![], None),
+            (UndamagedRecordsReportedLost, &calm, vec![flip("/data/kseg-manifest", 0)], None),
+            (UndamagedRecordsReportedLost, &full, vec![flip(SEGMENT, 30)], None),
+            (GAP, &emptied, vec![], Some(UnknownLogStart)),
+            (GAP, &full, vec![], None),
+            (GAP, &without_expiry, vec![], None),
+            (UndamagedRecordsReportedLost, &without_expiry, vec![flip("/data/kseg-manifest", 0)], None),
+            (Finding(Problem::OffsetGap, Severity::Error), &emptied, vec![], None),
+            (CopyRefused, &calm, vec![], Some(CopyAcrossMerge)),
+            (PositionMovedBackUnreported, &interrupted, vec![flip(SEGMENT, 30)], Some(LostPositionReport)),
+            (PositionMovedBackUnreported, &full, vec![flip(SEGMENT, 30)], None),
+            (ReaderFindsTopicDeleted, &calm, vec![flip(ID_FILE, 21)], Some(ChangedIdTakenForNewTopic)),
+            (ReaderFindsTopicDeleted, &calm, vec![flip(SEGMENT, 30)], None),
+            (UndamagedBatchIsCorrupt, &recovered, vec![], Some(TornWriteKept)),
+            (UndamagedBatchIsCorrupt, &full, vec![], None),
+            (EntryIsLost("jobs"), &without_jobs, vec![], Some(NewTopicLost)),
+            (EntryIsLost("table"), &without_jobs, vec![], None),
         ];
 
         for (index, (symptom, circumstances, damage, expected)) in cases.into_iter().enumerate() {

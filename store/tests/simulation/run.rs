@@ -178,11 +178,6 @@ impl Run {
         let mut host = self.host.get();
         outcome.expected =
             violation.symptom.and_then(|symptom| host.circumstances.explain(symptom, &oracle.damage));
-        let is_of_contents =
-            matches!(violation.rule, Rule::Topics | Rule::Records | Rule::Losses | Rule::Positions);
-        if is_of_contents && host.circumstances.has_lost_new_topic {
-            outcome.expected = Some(Expected::NewTopicLost);
-        }
         outcome.violation = Some(violation);
         outcome.damage.clone_from(&oracle.damage);
         host.writer.is_dead = true;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::expected::Symptom;
 use kseg_store::{Durability, Loss};
 
 use super::{CONSUMERS, Change, Demand, Effect, Oracle, PartitionView, Place, Tick};
@@ -170,7 +171,7 @@ impl Oracle {
         let mut views = Vec::new();
         for topic in &view.topics {
             let (name, count) = (topic.plan.name, topic.partitions.len());
-            require!(Topics, count == topic.plan.partitions as usize, "topic {name} has {count} partitions");
+            require!(Topics => Some(Symptom::EntryIsLost(name)), count == topic.plan.partitions as usize, "topic {name} has {count} partitions");
 
             for (index, partition) in (0..).zip(&topic.partitions) {
                 let place = self.place(topic.plan, &topic.id, index, confirmed);
@@ -185,7 +186,7 @@ impl Oracle {
         for topic in &self.topics {
             let name = topic.plan.name;
             let must_exist = topic.created < since && !self.has_deletion(name, topic.confirmed);
-            require!(Topics, !must_exist || view.may_have(name, &topic.id), "topic {name} is missing");
+            require!(Topics => Some(Symptom::EntryIsLost(name)), !must_exist || view.may_have(name, &topic.id), "topic {name} is missing");
 
             let Some(found) = view.topics.iter().find(|found| found.id == topic.id) else { continue };
             require!(Topics, topic.deleted > since, "the deleted topic {name} exists");
