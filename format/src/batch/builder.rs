@@ -434,6 +434,15 @@ impl RecordBatchBuilder {
         Ok(self.seal()?.map(|size| self.sealed(size)))
     }
 
+    /// Returns the base and the largest timestamp as a header has them, and the encoded records. Returns `None` unless they form one batch.
+    #[inline]
+    #[doc(hidden)]
+    pub fn bare_records(&self) -> Option<([i64; 2], &[u8])> {
+        let is_one_batch = !self.is_empty() && self.batch_count() == 1;
+        is_one_batch
+            .then(|| ([self.base_timestamp, self.max_timestamp], &self.buffer[BATCH_OVERHEAD..self.len]))
+    }
+
     /// Encodes the batch and returns its size, or `None` if it has no records.
     #[inline]
     fn seal(&mut self) -> Result<Option<usize>, EncodeError> {

@@ -322,7 +322,7 @@ impl DirJournal for SharedJournal {
     }
 
     fn restore_to_tail(&self, log: &Arc<Inner>, offsets: Range<Offset>, bytes: &[u8], how: Combine) {
-        self.tails.push(log, offsets, bytes, how);
+        self.tails.push(log, offsets, [bytes, &[]], how);
     }
 
     fn finish_replay(self: Arc<Self>, log: &Arc<Inner>) {

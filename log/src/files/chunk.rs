@@ -1,9 +1,13 @@
 //! The part of a journal entry that belongs to one partition.
 //!
-//! The journal holds ordinary batches. Readers, backups and a replay need no second format. Each partition costs 101 bytes
-//! of headers per commit.
+//! A store's small commit has [bare records](bare), with 64 bytes of headers. Readers and a replay [turn them into a batch](Chunk::with_batches),
+//! so they need no second format.
 
+pub(crate) mod bare;
+
+use self::bare::BareRecords;
 use crate::files::config::topic_lines::TopicLines;
+use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::{Buf, BufMut};
@@ -20,7 +24,10 @@ const RELEASE: u32 = u32::MAX - 1;
 
 /// The length that marks lines about topics. It needs format version 5.
 const TOPICS: u32 = u32::MAX - 2;
-/// The key of such a chunk.
+/// The length that marks bare records. It needs format version 5.
+const BARE: u32 = u32::MAX - 3;
+
+/// The key of a chunk with lines.
 const NO_PARTITION: (Uuid, i32) = (Uuid::ZERO, -1);
 
 /// The contents of a chunk.
@@ -30,6 +37,8 @@ pub(crate) enum ChunkKind {
     Exact,
     /// Batches whose records reach the segment in other batches.
     Tail,
+    /// The [`BareRecords`] of one such batch. Only frames have them, because they have no checksum.
+    Bare,
     /// No batches. The records below the offset are deleted. It is stored twice, because a pending file has no checksum.
     Deletion,
     /// No batches. The partition's earlier chunks are void, because it has flushed them and may have been truncated.
@@ -47,7 +56,7 @@ pub(crate) struct Chunk<'e> {
     pub(crate) partition: i32,
     /// The log end offsets before and after the batches were appended.
     pub(crate) offsets: Range<Offset>,
-    pub(crate) batches: &'e [u8],
+    pub(crate) batches: Cow<'e, [u8]>,
     pub(crate) kind: ChunkKind,
 }
 
@@ -71,6 +80,7 @@ impl<'e> Chunk<'e> {
         out.put_u32(match kind {
             ChunkKind::Exact => len as u32,
             ChunkKind::Tail => len as u32 | TAIL_BIT,
+            ChunkKind::Bare => BARE,
             ChunkKind::Deletion => DELETION,
             ChunkKind::Release => RELEASE,
             ChunkKind::Topics => TOPICS,
@@ -109,6 +119,16 @@ impl<'e> Chunk<'e> {
         (self.kind == ChunkKind::Deletion).then_some(self.offsets.end)
     }
 
+    /// Replaces bare records with their batch. Returns `None` if they are malformed.
+    pub(crate) fn with_batches(self) -> Option<Chunk<'e>> {
+        if self.kind != ChunkKind::Bare {
+            return Some(self);
+        }
+
+        let batch = BareRecords::parse(&self.batches).to_batch(&self.offsets)?;
+        Some(Chunk { batches: batch.into(), kind: ChunkKind::Tail, ..self })
+    }
+
     /// Appends a chunk with the batches in `region` to `entry`, which is unchanged after an error.
     pub(crate) fn write(
         entry: &mut Vec<u8>,
@@ -140,14 +160,15 @@ impl<'e> Chunk<'e> {
                 rest = &[];
                 (ChunkKind::Topics, 0)
             }
-            DELETION | RELEASE | TOPICS => return None,
+            BARE if offsets.start < offsets.end => (ChunkKind::Bare, BareRecords::len_in(rest)?),
+            DELETION | RELEASE | TOPICS | BARE => return None,
             len if len & TAIL_BIT != 0 => (ChunkKind::Tail, len & !TAIL_BIT),
             len => (ChunkKind::Exact, len),
         };
 
         let (batches, rest) = rest.split_at_checked(len as usize)?;
         *entry = rest;
-        Some(Chunk { topic_id: Uuid::from_bytes(*id), partition, offsets, batches, kind })
+        Some(Chunk { topic_id: Uuid::from_bytes(*id), partition, offsets, batches: batches.into(), kind })
     }
 }
 

@@ -10,6 +10,8 @@ const FRAME_HEADER: u64 = 32;
 const CHUNK_HEADER: u64 = 40;
 /// The length field of a chunk that is a deletion.
 const DELETION: u64 = u32::MAX as u64;
+const BARE: u64 = DELETION - 3;
+const BARE_FIELDS: u64 = 24;
 const NEW_TOPIC: u64 = DELETION - 2;
 
 #[derive(Clone)]
@@ -99,7 +101,12 @@ fn chunks(file: &[u8], payload: Range<u64>) -> Vec<Chunk> {
                 offsets: number(file, at + 20, 8)..number(file, at + 28, 8),
                 is_deletion: len == DELETION,
             });
-            at += CHUNK_HEADER + if len == DELETION { 0 } else { len % (1 << 31) };
+            at += CHUNK_HEADER
+                + match len {
+                    DELETION => 0,
+                    BARE => BARE_FIELDS + number(file, at + CHUNK_HEADER, 4),
+                    _ => len % (1 << 31),
+                };
         }
     }
     found

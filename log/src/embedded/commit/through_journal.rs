@@ -10,6 +10,7 @@ use std::iter;
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::files::chunk::bare::BareRecords;
 use bytes::Bytes;
 use kseg_format::{Batches, LeaderEpoch, Offset};
 use kseg_io_backends::{IoError, Verdict};
@@ -198,42 +199,58 @@ impl<B: Buffered> JournalWrite<'_, '_, B> {
         if encoded.is_err() || self.entry.len() == batches_at {
             self.entry.truncate(header_at);
             self.commits[index].next = start;
-            return encoded;
+            return encoded.map(drop);
         }
 
         let commit = &self.commits[index];
         let len = self.entry.len() - batches_at;
-        let kind = if self.delivery == Delivery::Tail { ChunkKind::Tail } else { ChunkKind::Exact };
-        let header = Chunk::header(commit.ticket().key, &(start..commit.next), len, kind);
+        let header = Chunk::header(commit.ticket().key, &(start..commit.next), len, encoded?);
         self.entry[header_at..batches_at].copy_from_slice(&header);
         self.owners.push(index);
         Ok(())
     }
 
-    /// Appends `batches` to the entry, with their final offsets.
+    /// Appends `batches` to the entry, with their final offsets. Returns the kind of their chunk.
     #[inline]
-    fn encode(&mut self, index: usize, batches: Range<usize>) -> Result<()> {
+    fn encode(&mut self, index: usize, batches: Range<usize>) -> Result<ChunkKind> {
+        match self.delivery {
+            Delivery::Tail => self.encode_for_tail(index, batches),
+            Delivery::Segment => self.encode_for_segment(index, batches).map(|()| ChunkKind::Exact),
+        }
+    }
+
+    #[inline]
+    fn encode_for_tail(&mut self, index: usize, batches: Range<usize>) -> Result<ChunkKind> {
         let commit = &mut self.commits[index];
         let epoch = commit.ticket().epoch;
-        let batches_at = self.entry.len();
+        let is_alone = batches.len() == 1;
 
         for batch in &mut commit.batches[batches] {
             let writer = batch.writer();
-            commit.next = match self.delivery {
-                Delivery::Tail => {
-                    if writer.compresses_later() {
-                        self.journal.expect_compression();
-                    }
-                    writer.copy_for_tail(commit.next, epoch, &mut self.entry)?
-                }
-                Delivery::Segment => writer.take_assigned(commit.next, &mut self.entry)?,
-            };
+            if writer.compresses_later() {
+                self.journal.expect_compression();
+            }
+
+            let first = commit.next;
+            commit.next = writer.end_from(first)?;
+            if is_alone && let Some(records) = writer.bare_records(epoch) {
+                records.write(&mut self.entry);
+                return Ok(ChunkKind::Bare);
+            }
+            writer.copy_for_tail(first, epoch, &mut self.entry)?;
+        }
+        Ok(ChunkKind::Tail)
+    }
+
+    fn encode_for_segment(&mut self, index: usize, batches: Range<usize>) -> Result<()> {
+        let commit = &mut self.commits[index];
+        let batches_at = self.entry.len();
+        for batch in &mut commit.batches[batches] {
+            commit.next = batch.writer().take_assigned(commit.next, &mut self.entry)?;
         }
 
         // A roll or a new file fails the commit here, and not after its entry is durable.
-        if self.delivery == Delivery::Segment
-            && let Some(first) = runs(commit.log, &self.entry[batches_at..]).next()
-        {
+        if let Some(first) = runs(commit.log, &self.entry[batches_at..]).next() {
             let log = &commit.log.inner;
             log.track_health(log.prepare_append(first))?;
         }
@@ -337,11 +354,8 @@ fn deliver<B>(
             if end > commit.end {
                 assert_eq!(chunk.offsets.start, commit.end, "the chunks of a log are consecutive");
                 match delivery {
-                    Delivery::Tail => {
-                        has_ripe_tail |=
-                            journal.tails.push(log, chunk.offsets, chunk.batches, Combine::Freely);
-                    }
-                    Delivery::Segment => append_unchanged(commit.log, chunk.batches)?,
+                    Delivery::Tail => has_ripe_tail |= push_to_tail(journal, commit.log, chunk),
+                    Delivery::Segment => append_unchanged(commit.log, &chunk.batches)?,
                 }
                 commit.end = end;
             }
@@ -357,6 +371,18 @@ fn deliver<B>(
         shared.health.fail(format!("cannot complete an atomic commit: {error}"));
         shared.health.check().err().unwrap_or(error)
     })
+}
+
+/// Returns whether the tail should now be written.
+#[inline]
+fn push_to_tail(journal: &SharedJournal, log: &Log, chunk: Chunk<'_>) -> bool {
+    if chunk.kind != ChunkKind::Bare {
+        return journal.tails.push(&log.inner, chunk.offsets, [&chunk.batches, &[]], Combine::Freely);
+    }
+
+    let records = BareRecords::parse(&chunk.batches);
+    let header = records.header(&chunk.offsets, 0);
+    journal.tails.push(&log.inner, chunk.offsets, [&header, records.bytes], Combine::Freely)
 }
 
 fn append_unchanged(log: &Log, batches: &[u8]) -> Result<()> {

@@ -470,11 +470,11 @@ impl Replay<'_> {
             match runs.last_mut() {
                 Some(run) if (run.offsets.end, run.kind) == (chunk.offsets.start, chunk.kind) => {
                     run.offsets.end = chunk.offsets.end;
-                    run.batches.extend_from_slice(chunk.batches);
+                    run.batches.extend_from_slice(&chunk.batches);
                 }
                 _ => runs.push(Run {
                     offsets: chunk.offsets,
-                    batches: chunk.batches.to_vec(),
+                    batches: chunk.batches.into_owned(),
                     kind: chunk.kind,
                 }),
             }

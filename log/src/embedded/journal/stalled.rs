@@ -59,7 +59,7 @@ impl Backlog {
         if chunk.offsets.end <= self.end || chunk.batches.is_empty() {
             return;
         }
-        let known = Batches::new(chunk.batches)
+        let known = Batches::new(&chunk.batches)
             .map_while(Result::ok)
             .take_while(|batch| batch.next_offset() <= self.end);
         let batches = &chunk.batches[known.map(|batch| batch.size()).sum::<usize>()..];
@@ -137,7 +137,10 @@ impl SharedJournal {
             for chunk in Chunk::all(entry) {
                 has_release |= chunk.kind == ChunkKind::Release;
                 if let Some(backlog) = backlogs.get_mut(&(chunk.topic_id, chunk.partition)) {
-                    backlog.add(&chunk);
+                    match chunk.with_batches() {
+                        Some(chunk) => backlog.add(&chunk),
+                        None => is_intact = false,
+                    }
                 }
             }
             Ok(())
@@ -195,7 +198,7 @@ mod tests {
             Backlog { end: Offset::ZERO, expected_end: Offset::ZERO, runs: Vec::new(), deletion: None };
         for (offsets, size, is_tail) in chunks {
             let offsets = Offset::new(offsets.start)..Offset::new(offsets.end);
-            let batches = &vec![0; *size];
+            let batches = vec![0; *size].into();
             let kind = if *is_tail { ChunkKind::Tail } else { ChunkKind::Exact };
             backlog.add(&Chunk { topic_id: Uuid::ZERO, partition: 0, offsets, batches, kind });
         }

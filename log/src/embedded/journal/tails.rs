@@ -94,10 +94,16 @@ impl Tails {
         self.used() > limit / 2 + limit / PARTS_PER_WRITER * WRITERS_MAX
     }
 
-    /// Adds durable batches to a log's tail. Returns whether the tail should be written.
+    /// Adds durable batches, whose bytes are in two `parts`, to a log's tail. Returns whether the tail should be written.
     #[inline]
-    pub(crate) fn push(&self, log: &Arc<Inner>, offsets: Range<Offset>, bytes: &[u8], how: Combine) -> bool {
-        if log.push_tail(&self.budget, offsets, bytes, how) {
+    pub(crate) fn push(
+        &self,
+        log: &Arc<Inner>,
+        offsets: Range<Offset>,
+        parts: [&[u8]; 2],
+        how: Combine,
+    ) -> bool {
+        if log.push_tail(&self.budget, offsets, parts, how) {
             self.listed.lock().push(Arc::downgrade(log));
         }
         log.store.tail.size() >= RIPE_BYTES

@@ -358,7 +358,7 @@ impl Log {
         // Nothing has compacted the log since the crash, but the offset is unknown here. A mismatch is only saved.
         let (mut restore, mut rest) = (Restore::new(on_gap, Offset::ZERO, None, false), &bytes[..]);
         while let Some(chunk) = Chunk::take(&mut rest) {
-            let batches = bytes.slice_ref(chunk.batches);
+            let batches = bytes.slice_ref(&chunk.batches);
             if let Applied::Gap(offset) = restore.apply(self, chunk.offsets, batches, chunk.kind)? {
                 let cause = format!(
                     "records are missing at offset {offset}, and acknowledged ones wait in this file; put the lost \

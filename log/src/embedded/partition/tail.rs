@@ -1,7 +1,7 @@
 //! The records of a log that are durable in the journal and not yet in a segment.
 //!
-//! A log is its segments plus this tail. The tail holds the small batches of the commits, as the journal does, and
-//! [`write_tail`](Inner::write_tail) combines them into larger ones. A batch leaves the tail only after the high watermark
+//! A log is its segments plus this tail. The tail holds the records of each commit as a small batch, which usually [has no
+//! checksum](crate::files::chunk::bare). [`write_tail`](Inner::write_tail) builds larger ones from them. A batch leaves the tail only after the high watermark
 //! has passed it, so a reader that misses it here finds it in a segment.
 //!
 //! The offsets of the tail follow those of the segments without a gap. If its write fails, it stays, and the log refuses
@@ -21,10 +21,12 @@ mod merge;
 #[cfg(not(loom))]
 mod tests;
 
+use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::files::chunk::bare::seal;
 use bytes::Bytes;
 use kseg_format::{Batch, Batches, Offset};
 
@@ -140,24 +142,31 @@ fn batches(bytes: &[u8]) -> impl Iterator<Item = Batch<'_>> {
 impl Blocks {
     /// Adds batches, and returns the number of bytes that it has allocated for them.
     #[inline]
-    fn push(&mut self, offsets: Range<Offset>, bytes: &[u8], combine: Combine, budget: &Budget) -> usize {
+    fn push(
+        &mut self,
+        offsets: Range<Offset>,
+        parts: [&[u8]; 2],
+        combine: Combine,
+        budget: &Budget,
+    ) -> usize {
+        let len = parts[0].len() + parts[1].len();
         if combine != Combine::Freely {
             self.close_open();
-            self.closed.push_back(Block::new(offsets, Bytes::copy_from_slice(bytes), combine));
-            return bytes.len();
+            self.closed.push_back(Block::new(offsets, parts.concat().into(), combine));
+            return len;
         }
 
         let mut allocated = 0;
-        if self.open.capacity() - self.open.len() < bytes.len() {
+        if self.open.capacity() - self.open.len() < len {
             self.close_open();
             // Later batches are likely to have this size too.
-            let count = budget.block_bytes.load(Ordering::Relaxed) / bytes.len();
-            self.open = Vec::with_capacity(count.max(1) * bytes.len());
+            let count = budget.block_bytes.load(Ordering::Relaxed) / len;
+            self.open = Vec::with_capacity(count.max(1) * len);
             self.open_offsets.start = offsets.start;
             allocated = self.open.capacity();
         }
 
-        self.open.extend_from_slice(bytes);
+        parts.iter().for_each(|part| self.open.extend_from_slice(part));
         self.open_offsets.end = offsets.end;
         allocated
     }
@@ -176,11 +185,11 @@ impl Blocks {
     /// Returns all batches. Later ones go into a new block.
     fn freeze(&mut self) -> Frozen {
         self.close_open();
-        Frozen(self.closed.iter().cloned().collect())
+        Frozen(self.closed.iter().map(|block| (block.clone(), OnceCell::new())).collect())
     }
 
     /// Returns the batches that have records below `offset`, and makes their end that of a block.
-    fn freeze_before(&mut self, offset: Offset) -> Frozen {
+    fn freeze_before(&mut self, offset: Offset) -> Vec<Block> {
         self.close_open();
         let count = self.closed.partition_point(|block| block.offsets.start < offset);
         if let Some(last) = count.checked_sub(1)
@@ -188,7 +197,7 @@ impl Blocks {
         {
             self.closed.insert(count, rest);
         }
-        Frozen(self.closed.range(..count).cloned().collect())
+        self.closed.range(..count).cloned().collect()
     }
 
     /// Returns the contents of the blocks from the one with `offset` on, or `None` if no block has that offset.
@@ -209,9 +218,11 @@ impl Blocks {
         let mut deleted: u64 = self.closed.range(..first).map(|block| block.bytes.len() as u64).sum();
 
         let spanning = self.closed.get(first).map_or(&self.open[..], |block| &block.bytes);
-        for batch in batches(spanning) {
+        for batch in batches(spanning).take_while(|batch| batch.base_offset() < Some(start)) {
             if batch.last_offset() >= start {
-                deleted += deleted_part(&batch, start).unwrap_or(0);
+                let mut sealed = batch.as_bytes().to_vec();
+                seal(&mut sealed);
+                deleted += batches(&sealed).find_map(|batch| deleted_part(&batch, start)).unwrap_or(0);
                 break;
             }
             deleted += batch.size() as u64;
@@ -286,7 +297,7 @@ impl Tail {
     /// them, or `None` if the tail does not have `offset`.
     pub(crate) fn copy(&self, offset: Offset, size: usize, out: &mut Vec<u8>) -> Option<Offset> {
         let blocks = self.blocks.lock();
-        let mut end = offset;
+        let (mut end, start) = (offset, out.len());
         for batch in blocks.from(offset)?.flat_map(batches).skip_while(|batch| batch.last_offset() < offset) {
             out.extend_from_slice(batch.as_bytes());
             end = batch.next_offset();
@@ -294,6 +305,9 @@ impl Tail {
                 break;
             }
         }
+        drop(blocks);
+
+        seal(&mut out[start..]);
         Some(end)
     }
 
@@ -320,22 +334,27 @@ impl Tail {
     }
 }
 
-/// The batches of a tail at one moment.
+/// The blocks of a tail at one moment. Each gets a copy with checksums when it is first read.
 #[derive(Debug, Default)]
-pub struct Frozen(Vec<Block>);
+pub struct Frozen(Vec<(Block, OnceCell<Vec<u8>>)>);
 
 impl Frozen {
     /// Returns the offset after the batches, if there are any.
     pub fn end(&self) -> Option<Offset> {
-        self.0.last().map(|last| last.offsets.end)
+        self.0.last().map(|(last, _)| last.offsets.end)
     }
 
     /// Returns the batches that end at or after `offset`.
     pub fn batches_from(&self, offset: Offset) -> impl Iterator<Item = Batch<'_>> {
-        self.0
-            .iter()
-            .flat_map(|block| batches(&block.bytes))
-            .filter(move |batch| batch.last_offset() >= offset)
+        let blocks = self.0.iter().filter(move |(block, _)| block.offsets.end > offset);
+        let sealed = blocks.map(|(block, copy)| {
+            copy.get_or_init(|| {
+                let mut bytes = block.bytes.to_vec();
+                seal(&mut bytes);
+                bytes
+            })
+        });
+        sealed.flat_map(|bytes| batches(bytes)).filter(move |batch| batch.last_offset() >= offset)
     }
 }
 
@@ -346,11 +365,12 @@ impl Inner {
         &self,
         budget: &Arc<Budget>,
         offsets: Range<Offset>,
-        bytes: &[u8],
+        parts: [&[u8]; 2],
         combine: Combine,
     ) -> bool {
-        assert!(!bytes.is_empty(), "a tail has no empty blocks");
-        debug_assert_eq!(batches(bytes).last().map(|last| last.next_offset()), Some(offsets.end));
+        let len = parts[0].len() + parts[1].len();
+        assert!(len > 0, "a tail has no empty blocks");
+        debug_assert_eq!(batches(&parts.concat()).last().map(|last| last.next_offset()), Some(offsets.end));
 
         let mut blocks = self.store.tail.blocks.lock();
         let is_new = blocks.budget.is_none();
@@ -358,11 +378,11 @@ impl Inner {
             blocks.budget = Some(Arc::clone(budget));
         }
 
-        let allocated = blocks.push(offsets.clone(), bytes, combine, budget);
+        let allocated = blocks.push(offsets.clone(), parts, combine, budget);
         if allocated > 0 {
             budget.used.fetch_add(allocated, Ordering::Relaxed);
         }
-        self.store.tail.size.store(self.store.tail.size() + bytes.len(), Ordering::Release);
+        self.store.tail.size.store(self.store.tail.size() + len, Ordering::Release);
 
         let mut marks = self.marks.write();
         assert_eq!(offsets.start, marks.appended_end(), "the offsets of a tail are consecutive");
@@ -410,9 +430,9 @@ impl Inner {
     fn write_locked_tail(self: &Arc<Self>, _writing: &MutexGuard<'_, ()>, offset: Offset) -> Result<()> {
         let mut blocks = self.store.tail.blocks.lock();
         let frozen = blocks.freeze_before(offset);
-        let is_whole = frozen.0.len() == blocks.closed.len();
-        let Some(end) = frozen.end() else { return Ok(()) };
-        let start = frozen.0[0].offsets.start;
+        let is_whole = frozen.len() == blocks.closed.len();
+        let Some(end) = frozen.last().map(|last| last.offsets.end) else { return Ok(()) };
+        let start = frozen[0].offsets.start;
         let budget = blocks.budget.clone().expect("a tail with batches is listed");
         blocks.written_from = self.marks().log_end.place;
         drop(blocks);
@@ -420,7 +440,7 @@ impl Inner {
         let health = self.shared.as_ref().map(|shared| &shared.health);
         let written = self.store_losses();
         let written =
-            written.and_then(|()| offline_on_panic(health, || self.append_combined(&frozen.0, &budget)));
+            written.and_then(|()| offline_on_panic(health, || self.append_combined(&frozen, &budget)));
         debug_assert!(written.is_err() || self.log_end() >= end, "the segments have all of the batches");
         if is_whole || written.is_err() {
             self.track_stall(&self.store.tail.failed, written.as_ref().err());

@@ -38,7 +38,7 @@ use super::scanner::Scanner;
 use super::snapshot::DirSnapshot;
 use super::tail::JournalView;
 use crate::error::Error;
-use crate::files::chunk::Chunk;
+use crate::files::chunk::{Chunk, ChunkKind};
 use crate::files::config::topics_file::TOPICS;
 use crate::files::dir_lock;
 use crate::files::parked;
@@ -57,22 +57,25 @@ static SUMMARIES: ProcessLocal<Mutex<VecDeque<Arc<Summary>>>> = ProcessLocal::ne
 /// The path, length, modification time and first bytes of a file. A journal file starts with a random salt.
 type Version = (PathBuf, u64, SystemTime, [u8; 32]);
 
-/// Removes the first chunk from `entry`, unless it is malformed or has an invalid batch.
+/// Removes the first chunk from `entry`, unless it is malformed or has an invalid batch. Bare records become a batch.
 pub(crate) fn take_valid_chunk<'e>(entry: &mut &'e [u8]) -> Option<Chunk<'e>> {
     let mut rest = *entry;
     let chunk = Chunk::take(&mut rest)?;
-    let mut walk = Batches::new(chunk.batches);
-    let valid = walk.all(|batch| batch.is_ok_and(|batch| batch.verify().is_ok()));
-    (valid && walk.position() == chunk.batches.len()).then(|| {
-        *entry = rest;
-        chunk
-    })
+    if chunk.kind != ChunkKind::Bare {
+        let mut walk = Batches::new(&chunk.batches);
+        let is_valid = walk.all(|batch| batch.is_ok_and(|batch| batch.verify().is_ok()));
+        if !is_valid || walk.position() != chunk.batches.len() {
+            return None;
+        }
+    }
+
+    chunk.with_batches().inspect(|_| *entry = rest)
 }
 
 /// Returns the partitions and offsets in an [`Event::LostEntry`], as far as its batches confirm them.
 pub(crate) fn lost_chunks(mut entry: &[u8]) -> impl Iterator<Item = ((Uuid, i32), Range<Offset>)> {
     std::iter::from_fn(move || take_valid_chunk(&mut entry)).filter_map(|chunk| {
-        let last = Batches::new(chunk.batches).flatten().last()?;
+        let last = Batches::new(&chunk.batches).flatten().last()?;
         (last.next_offset() == chunk.offsets.end)
             .then_some(((chunk.topic_id, chunk.partition), chunk.offsets))
     })

@@ -18,7 +18,8 @@ use kseg_journal::{Event, Follower, Location, Mark};
 use super::event::{ReadError, Result};
 use super::journal::{DamagedFrames, Hidden, PendingFile, PlacedCoverage, key, locate};
 use super::snapshot::copied::has_left_over_journal;
-use crate::files::chunk::Chunk;
+use crate::files::chunk::bare::BareRecords;
+use crate::files::chunk::{Chunk, ChunkKind};
 use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 
@@ -30,11 +31,11 @@ const READ_BYTES: usize = 256 << 10;
 type Shared = Arc<Mutex<JournalIndex>>;
 /// A topic id and a partition number.
 type Key = (Uuid, i32);
-type Chunks = HashMap<Key, PlacedCoverage<Location>>;
+type Chunks = HashMap<Key, PlacedCoverage<Place>>;
 
 static INDEXES: ProcessLocal<Mutex<VecDeque<(PathBuf, Shared)>>> = ProcessLocal::new(Mutex::default);
 
-/// The places of a journal's chunks, in about 40 bytes each.
+/// The places of a journal's chunks, in about 50 bytes each.
 #[derive(Debug, Default)]
 pub struct JournalIndex {
     follower: Follower,
@@ -42,12 +43,22 @@ pub struct JournalIndex {
     damage: DamagedFrames,
 }
 
+/// The contents of a chunk in the journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Place {
+    location: Location,
+    /// For bare records, the checksum of their batch when their frame was verified. They are read again without that frame.
+    checksum: Option<u32>,
+}
+
 /// Adds the chunks of `entry`, and passes the partition of each one with records to `each`.
 fn add_entry(partitions: &mut Chunks, entry: &[u8], location: Location, each: &mut dyn FnMut(Key)) {
     let mut rest = entry;
     while let Some(chunk) = Chunk::take(&mut rest) {
         let len = chunk.batches.len();
-        let place = location.slice(entry.len() - rest.len() - len, len);
+        let checksum = (chunk.kind == ChunkKind::Bare)
+            .then(|| BareRecords::parse(&chunk.batches).checksum(&chunk.offsets));
+        let place = Place { location: location.slice(entry.len() - rest.len() - len, len), checksum };
         let key = (chunk.topic_id, chunk.partition);
         partitions.entry(key).or_default().apply(&chunk, place);
         if len > 0 {
@@ -101,7 +112,8 @@ impl JournalIndex {
     /// Forgets the frames that were freed since the follower had counted `discards`.
     fn forget_freed(&mut self, discards: u64) {
         if self.follower.discards() != discards {
-            self.partitions.retain(|_, coverage| coverage.retain(|place| self.follower.holds(place)));
+            self.partitions
+                .retain(|_, coverage| coverage.retain(|place| self.follower.holds(place.location)));
             self.damage.retain(|place| self.follower.holds(place));
         }
     }
@@ -117,7 +129,7 @@ impl JournalIndex {
     }
 
     /// Returns the chunks that end after `offset`.
-    pub fn after(&self, key: Key, offset: Offset) -> &[(Range<Offset>, Location)] {
+    pub fn after(&self, key: Key, offset: Offset) -> &[(Range<Offset>, Place)] {
         self.partitions.get(&key).map_or(&[], |coverage| coverage.after(offset))
     }
 }
@@ -153,8 +165,8 @@ pub(super) struct Loaded {
     bytes: Vec<u8>,
     /// The start of the next batch in `bytes`.
     next: usize,
-    /// The place of that batch and the rest of its chunk, followed by those of the later chunks.
-    places: VecDeque<Location>,
+    /// The place of that batch and the size of the rest of its chunk in `bytes`, followed by those of the later chunks.
+    places: VecDeque<(Location, usize)>,
     path: PathBuf,
     /// The remaining batches of a pending file, which take the place of `places`. They are verified.
     pending: VecDeque<Bytes>,
@@ -246,30 +258,46 @@ impl JournalView {
             index.poll_with_losses(backend, &self.root, None)?;
         }
 
-        let (mut places, mut end, mut size) = (Vec::new(), offset, 0);
+        let (mut chunks, mut end, mut size) = (Vec::new(), offset, 0);
         for (offsets, place) in index.after(key, offset) {
             // A longer copy of the journal in another backend extends the index without a discard.
             if offsets.start > end || offsets.start >= seen.offsets.end || size >= READ_BYTES {
                 break;
             }
-            places.push(*place);
-            (end, size) = (offsets.end, size + place.size());
+            chunks.push((offsets, place));
+            (end, size) = (offsets.end, size + place.location.size());
         }
-        if places.is_empty() && index.follower.discards() != seen.discards {
+        if chunks.is_empty() && index.follower.discards() != seen.discards {
             return Err(changed());
         }
-        let bytes = index.follower.read(backend, &self.root, &places)?.ok_or_else(changed)?;
-        Ok(Loaded {
-            bytes,
-            next: 0,
-            places: places.into(),
-            path: self.root.join(kseg_journal::internal::FILE_NAMES[0]),
-            ..Loaded::default()
-        })
+
+        let locations = Vec::from_iter(chunks.iter().map(|(_, place)| place.location));
+        let stored = index.follower.read(backend, &self.root, &locations)?.ok_or_else(changed)?;
+        let mut rest = &stored[..];
+        let mut loaded =
+            Loaded { path: self.root.join(kseg_journal::internal::FILE_NAMES[0]), ..Loaded::default() };
+        for (offsets, place) in chunks {
+            let body = rest.split_off(..place.location.size()).expect("each location was read");
+            loaded.push(offsets, place, body);
+        }
+        Ok(loaded)
     }
 }
 
 impl Loaded {
+    /// Adds the batches of a chunk that has this `body`.
+    fn push(&mut self, offsets: &Range<Offset>, place: &Place, mut body: &[u8]) {
+        let start = self.bytes.len();
+        if let Some(checksum) = place.checksum {
+            let records = BareRecords::parse(body);
+            self.bytes.extend_from_slice(&records.header(offsets, checksum));
+            body = records.bytes;
+        }
+
+        self.bytes.extend_from_slice(body);
+        self.places.push_back((place.location, self.bytes.len() - start));
+    }
+
     /// Returns the batches of `pending` that end after `offset`. Each has the start of that file as its position.
     pub(super) fn of_pending(pending: &PendingFile, offset: Offset) -> Loaded {
         let batches = pending.batches_from(offset).cloned().collect();
@@ -282,15 +310,15 @@ impl Loaded {
             return Ok(BatchHeader::read(batch).ok());
         }
 
-        while let Some(&place) = self.places.front() {
-            if place.size() == 0 {
+        while let Some(&(place, size)) = self.places.front() {
+            if size == 0 {
                 self.places.pop_front();
                 continue;
             }
             if !self.path.ends_with(place.file_name()) {
                 self.path.set_file_name(place.file_name());
             }
-            let batch = Batch::parse(&self.bytes[self.next..][..place.size()]).and_then(Batch::verify);
+            let batch = Batch::parse(&self.bytes[self.next..][..size]).and_then(Batch::verify);
             let header = *batch
                 .map_err(|source| {
                     let (path, position) = (self.path.clone(), place.position());
@@ -312,9 +340,10 @@ impl Loaded {
             return Some((Batch::parse(&self.bytes).ok()?.skip_checksum().into(), &self.path, 0));
         }
 
-        let place = self.places.front_mut()?;
-        let batch = Batch::parse(&self.bytes[self.next..][..place.size()]).ok()?;
+        let (place, size) = self.places.front_mut()?;
+        let batch = Batch::parse(&self.bytes[self.next..][..*size]).ok()?;
         let position = std::mem::replace(place, place.slice(batch.size(), usize::MAX)).position();
+        *size -= batch.size();
         self.next += batch.size();
         Some((batch.skip_checksum().into(), &self.path, position))
     }

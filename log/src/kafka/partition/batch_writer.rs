@@ -7,6 +7,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use crate::files::chunk::bare::BareRecords;
 use bytes::BytesMut;
 use kseg_format::internal::header_positions::{BASE_OFFSET, EPOCH};
 use kseg_format::{
@@ -552,25 +553,43 @@ impl BatchWriter {
         self.options.codec != Codec::None && !self.builder.is_empty() && self.buffered_size() < size_min
     }
 
-    /// Copies the buffered records to `out` as a batch that starts at `first`. Returns the offset after them.
+    /// Returns the offset after the buffered records if they start at `first`.
+    #[inline]
+    pub(crate) fn end_from(&self, first: Offset) -> Result<Offset> {
+        let end = first.get().checked_add(self.waiting() as i64).map(Offset::new);
+        end.ok_or_else(|| self.log.inner.no_offsets(first, Offset::new(i64::MAX)))
+    }
+
+    /// Returns the buffered records if a journal can take them without a batch.
+    #[inline]
+    pub(crate) fn bare_records(&mut self, epoch: LeaderEpoch) -> Option<BareRecords<'_>> {
+        self.refresh_limits();
+        let is_compressed = self.options.codec != Codec::None && !self.compresses_later();
+        if is_compressed || self.limits.timestamp_type != TimestampType::CreateTime {
+            return None;
+        }
+
+        let ([base_timestamp, max_timestamp], bytes) = self.builder.bare_records()?;
+        Some(BareRecords { epoch, base_timestamp, max_timestamp, bytes })
+    }
+
+    #[inline]
+    fn refresh_limits(&mut self) {
+        if self.refresh_config() {
+            self.limits = Limits::new(&self.config.1, self.log.inner.clock.now_ms());
+        }
+    }
+
+    /// Copies the buffered records to `out` as a batch that starts at `first`.
     ///
     /// The records stay buffered, so that they can go to the segment if the journal fails.
-    #[inline]
     pub(crate) fn copy_for_tail(
         &mut self,
         first: Offset,
         epoch: LeaderEpoch,
         out: &mut Vec<u8>,
-    ) -> Result<Offset> {
-        if self.builder.is_empty() {
-            return Ok(first);
-        }
-        let Some(end) = first.get().checked_add(self.builder.total_record_count() as i64) else {
-            return Err(self.log.inner.no_offsets(first, Offset::new(i64::MAX)));
-        };
-        if self.refresh_config() {
-            self.limits = Limits::new(&self.config.1, self.log.inner.clock.now_ms());
-        }
+    ) -> Result<()> {
+        self.refresh_limits();
 
         let usual = *self.builder.options();
         let timestamp_type = self.limits.timestamp_type;
@@ -582,14 +601,13 @@ impl BatchWriter {
             log_append_time: stamps.then(|| Timestamp::new(self.log.inner.clock.now_ms())),
             ..usual
         };
-
         let start = out.len();
         let copied = self.builder.peek().map(|batch| out.extend_from_slice(batch.unwrap_or_default()));
         *self.builder.options_mut() = usual;
         copied.map_err(|error| self.log.unencodable(&error))?;
 
         place(&mut out[start..], first, epoch);
-        Ok(Offset::new(end))
+        Ok(())
     }
 
     /// Appends the buffered records, or counts them as discarded.

@@ -168,7 +168,7 @@ impl<B: Buffered> JournalWrite<'_, '_, B> {
 
 /// Returns whether the batches ascend to the end of the chunk. No checksum covers their base offsets.
 fn has_its_offsets(chunk: &Chunk<'_>) -> bool {
-    let end = Batches::new(chunk.batches).flatten().try_fold(None, |end, batch| {
+    let end = Batches::new(&chunk.batches).flatten().try_fold(None, |end, batch| {
         (batch.base_offset().is_none_or(|base| Some(base) >= end)).then_some(Some(batch.next_offset()))
     });
     end.flatten() == Some(chunk.offsets.end)

@@ -77,7 +77,7 @@ fn merge(mut files: [&[u8]; 2]) -> Vec<u8> {
         if offsets.end > end {
             end = offsets.end;
             merged.extend(Chunk::header((topic_id, partition), &offsets, batches.len(), kind));
-            merged.extend(batches);
+            merged.extend_from_slice(&batches);
         }
     }
 

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use crate::files::chunk::bare::seal;
 use bytes::BytesMut;
 use kseg_format::{
     BATCH_OVERHEAD, Batch, BatchOptions, Codec, LeaderEpoch, RecordBatchBuilder, Timestamp, TimestampType,
@@ -148,7 +149,9 @@ impl<'a> Merger<'a> {
         // The records are acknowledged, so a failing codec must not keep them out of the segment.
         if stays || self.encode().is_none() {
             self.builder.clear();
+            let start = self.run.len();
             self.group.iter().for_each(|batch| self.run.extend_from_slice(batch.as_bytes()));
+            seal(&mut self.run[start..]);
         }
         self.group.clear();
         self.size = 0;

@@ -23,7 +23,8 @@ fn blocks_hold_whole_batches_and_return_their_memory() {
     blocks.budget = Some(budget.clone());
 
     let kinds = [Combine::Freely, Combine::Freely, Combine::Freely, Combine::Never, Combine::Freely];
-    let push = |(offset, combine)| blocks.push(offsets(offset..offset + 1), &[0; 200], combine, &budget);
+    let push =
+        |(offset, combine)| blocks.push(offsets(offset..offset + 1), [&[0; 61], &[0; 139]], combine, &budget);
     let allocated: Vec<_> = (0..).zip(kinds).map(push).collect();
 
     assert_eq!(allocated, [400, 0, 400, 200, 400]);

@@ -42,7 +42,7 @@ impl<Place: Copy + PartialEq> PlacedCoverage<Place> {
             }
             ChunkKind::Topics => {}
             _ if chunk.batches.is_empty() => self.lost.push((chunk.offsets.clone(), place)),
-            ChunkKind::Exact | ChunkKind::Tail => self.add(chunk.offsets.clone(), place),
+            ChunkKind::Exact | ChunkKind::Tail | ChunkKind::Bare => self.add(chunk.offsets.clone(), place),
         }
     }
 

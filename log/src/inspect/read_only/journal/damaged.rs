@@ -54,7 +54,9 @@ impl DamagedFrames {
             let contents = frame.contents.get_or_insert_default();
             let hidden = contents.entry((chunk.topic_id, chunk.partition)).or_default();
             match chunk.kind {
-                ChunkKind::Exact | ChunkKind::Tail => hidden.end = hidden.end.max(chunk.offsets.end),
+                ChunkKind::Exact | ChunkKind::Tail | ChunkKind::Bare => {
+                    hidden.end = hidden.end.max(chunk.offsets.end)
+                }
                 ChunkKind::Deletion => hidden.deleted_before = hidden.deleted_before.max(chunk.offsets.end),
                 ChunkKind::Release | ChunkKind::Topics => {}
             }

@@ -101,7 +101,7 @@ impl PendingFile {
             self.batches.clear();
         }
 
-        for batch in Batches::new(chunk.batches).flatten() {
+        for batch in Batches::new(&chunk.batches).flatten() {
             if let Some(base) = batch.base_offset().filter(|&base| base.max(self.floor) < batch.next_offset())
             {
                 self.batches.insert(base, (batch.next_offset(), Bytes::copy_from_slice(batch.as_bytes())));
@@ -117,12 +117,13 @@ impl PendingFile {
             if let Some(offset) = chunk.deleted_before() {
                 chunks.extend(Chunk::deletion(key, offset));
             }
-            for batch in Batches::new(chunk.batches).map_while(Result::ok) {
+            for batch in Batches::new(&chunk.batches).map_while(Result::ok) {
                 let (Ok(_), Some(base)) = (batch.verify(), batch.base_offset()) else { continue };
-                let intact = Chunk { offsets: base..batch.next_offset(), batches: batch.as_bytes(), ..chunk };
+                let intact =
+                    Chunk { offsets: base..batch.next_offset(), batches: batch.as_bytes().into(), ..chunk };
                 self.add(&intact);
                 chunks.extend(Chunk::header(key, &intact.offsets, batch.size(), chunk.kind));
-                chunks.extend(intact.batches);
+                chunks.extend(batch.as_bytes());
             }
         }
         chunks
