@@ -1,7 +1,7 @@
 //! The start offset of each leader epoch in a log.
 //!
-//! Entries increase strictly in both epoch and offset. The cache does no I/O: each operation reports whether
-//! the checkpoint file must be written. A new entry must be persisted before recovery stops checking its batch. A removal
+//! Entries increase strictly in both epoch and offset. The cache does no I/O: its caller writes
+//! the checkpoint file after a change. A new entry must be persisted before recovery stops checking its batch. A removal
 //! may be persisted later, because opening a log trims extra entries.
 //!
 //! Source: Kafka `LeaderEpochFileCache`.
@@ -19,31 +19,6 @@ pub struct EpochEnd {
     pub epoch: LeaderEpoch,
     /// The exclusive end offset of the epoch.
     pub end_offset: Offset,
-}
-
-/// The checkpoint file update that a change to the leader epoch cache requires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum FileWrite {
-    /// No write is needed.
-    None,
-    /// The file can be rewritten later. The write may be skipped if the directory no longer exists.
-    Background,
-    /// The file must be rewritten durably before the operation completes.
-    Now,
-}
-
-/// The effect of an operation on a [`LeaderEpochCache`].
-#[must_use = "the checkpoint file may have to be written"]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct EpochChange {
-    /// Whether the entries changed.
-    pub changed: bool,
-    /// Whether and when the checkpoint file must be written.
-    pub write: FileWrite,
-}
-
-impl EpochChange {
-    const NONE: EpochChange = EpochChange { changed: false, write: FileWrite::None };
 }
 
 /// An in-memory list of a log's leader epochs and their start offsets.
@@ -68,12 +43,12 @@ impl LeaderEpochCache {
     ) -> Result<LeaderEpochCache, LeaderEpochError> {
         let mut cache = LeaderEpochCache::new();
         for entry in entries {
-            let _ = cache.assign(entry.epoch, entry.start_offset)?;
+            cache.assign(entry.epoch, entry.start_offset)?;
         }
         Ok(cache)
     }
 
-    /// Records that `epoch` starts at `start_offset`.
+    /// Records that `epoch` starts at `start_offset`, and returns whether the entries have changed.
     ///
     /// Does nothing if `epoch` is already the latest and starts at or before that offset. Otherwise first
     /// removes entries with an equal or higher epoch or start offset.
@@ -84,16 +59,16 @@ impl LeaderEpochCache {
         &mut self,
         epoch: LeaderEpoch,
         start_offset: Offset,
-    ) -> Result<EpochChange, LeaderEpochError> {
+    ) -> Result<bool, LeaderEpochError> {
         if epoch.get() < 0 || start_offset.get() < 0 {
             return Err(LeaderEpochError { epoch, start_offset });
         }
         if self.knows(epoch, start_offset) {
-            return Ok(EpochChange::NONE);
+            return Ok(false);
         }
         self.pop_while(|entry| entry.epoch >= epoch || entry.start_offset >= start_offset);
         self.entries.push(EpochEntry { epoch, start_offset });
-        Ok(EpochChange { changed: true, write: FileWrite::Now })
+        Ok(true)
     }
 
     /// Whether the latest entry is of this epoch, and begins at `start_offset` or before.
@@ -101,42 +76,32 @@ impl LeaderEpochCache {
         self.latest().is_some_and(|last| last.epoch == epoch && last.start_offset <= start_offset)
     }
 
-    /// Removes the entries that start at or after `end_offset`. Does nothing for a negative offset.
-    pub(crate) fn truncate_from_end(&mut self, end_offset: Offset) -> EpochChange {
-        if end_offset.get() < 0 || !self.pop_while(|entry| entry.start_offset >= end_offset) {
-            return EpochChange::NONE;
-        }
-        EpochChange { changed: true, write: FileWrite::Background }
+    /// Removes the entries that start at or after `end_offset`, and returns whether there were any. Does nothing for a negative offset.
+    #[must_use = "the checkpoint file may have to be written"]
+    pub(crate) fn truncate_from_end(&mut self, end_offset: Offset) -> bool {
+        end_offset.get() >= 0 && self.pop_while(|entry| entry.start_offset >= end_offset)
     }
 
-    /// Trims the cache to a new log start offset.
+    /// Trims the cache to a new log start offset, and returns whether the entries have changed.
     ///
     /// The epoch that contains `start_offset` now starts there, and earlier epochs are removed. Unlike Kafka,
     /// this requests no file write if nothing changed.
-    pub(crate) fn truncate_from_start(&mut self, start_offset: Offset) -> EpochChange {
+    #[must_use = "the checkpoint file may have to be written"]
+    pub(crate) fn truncate_from_start(&mut self, start_offset: Offset) -> bool {
         let removed = self.entries.partition_point(|entry| entry.start_offset <= start_offset);
         if removed == 0 {
-            return EpochChange::NONE;
+            return false;
         }
         let last = self.entries[removed - 1];
         let changed = removed > 1 || last.start_offset != start_offset;
         self.entries.drain(..removed - 1);
         self.entries[0].start_offset = start_offset;
-        let write = if changed { FileWrite::Background } else { FileWrite::None };
-        EpochChange { changed, write }
+        changed
     }
 
-    /// Removes all entries without requesting a checkpoint write.
-    pub(crate) fn clear(&mut self) -> EpochChange {
-        let changed = !self.entries.is_empty();
+    /// Removes all entries. The checkpoint must be written even if there were none, because the file may have zero length.
+    pub(crate) fn clear(&mut self) {
         self.entries.clear();
-        EpochChange { changed, write: FileWrite::None }
-    }
-
-    /// Removes all entries and requests an immediate checkpoint write. The write is requested even for an
-    /// empty cache, because the file may have zero length.
-    pub(crate) fn clear_and_flush(&mut self) -> EpochChange {
-        EpochChange { write: FileWrite::Now, ..self.clear() }
     }
 
     /// Returns where `epoch` ends. The latest epoch ends at `log_end_offset`.
@@ -149,7 +114,7 @@ impl LeaderEpochCache {
         if self.latest().is_some_and(|last| last.epoch == epoch) {
             return Some(EpochEnd { epoch, end_offset: log_end_offset });
         }
-        let higher = self.above(epoch);
+        let higher = self.entries.partition_point(|entry| entry.epoch <= epoch);
         let end_offset = self.entries.get(higher)?.start_offset;
         let floor = higher.checked_sub(1).map_or(epoch, |index| self.entries[index].epoch);
         Some(EpochEnd { epoch: floor, end_offset })
@@ -179,11 +144,6 @@ impl LeaderEpochCache {
     /// Returns whether the cache has no entries.
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
-    }
-
-    /// Index of the first entry above `epoch`.
-    fn above(&self, epoch: LeaderEpoch) -> usize {
-        self.entries.partition_point(|entry| entry.epoch <= epoch)
     }
 
     /// Removes trailing entries that match `goes`. Returns whether any were removed.

@@ -37,15 +37,13 @@ fn end(cache: &LeaderEpochCache, of: i32, log_end: i64) -> (i32, i64) {
         .map_or((-1, -1), |end| (end.epoch.get(), end.end_offset.get()))
 }
 
-const BACKGROUND: EpochChange = EpochChange { changed: true, write: FileWrite::Background };
-
 #[test]
 fn truncate_from_start_keeps_the_covering_epoch() {
     let mut epochs = cache(&[(0, 0), (1, 7), (2, 10)]);
-    assert_eq!(epochs.truncate_from_start(offset(5)), BACKGROUND);
+    assert!(epochs.truncate_from_start(offset(5)));
     assert_eq!(pairs(&epochs), [(0, 5), (1, 7), (2, 10)]);
     let mut epochs = cache(&[(0, 0), (1, 5), (2, 10)]);
-    assert_eq!(epochs.truncate_from_start(offset(5)), BACKGROUND);
+    assert!(epochs.truncate_from_start(offset(5)));
     assert_eq!(pairs(&epochs), [(1, 5), (2, 10)]);
 }
 
@@ -71,12 +69,12 @@ fn truncations_report_whether_entries_changed() {
         (-1, &all),
     ] {
         let mut epochs = cache(&all);
-        assert_eq!(epochs.truncate_from_start(offset(at)).changed, left != all, "from start {at}");
+        assert_eq!(epochs.truncate_from_start(offset(at)), left != all, "from start {at}");
         assert_eq!(pairs(&epochs), left, "from start {at}");
     }
     for (at, left) in [(8, &[(2, 6)][..]), (9, &[(2, 6), (3, 8)]), (-1, &all), (12, &all)] {
         let mut epochs = cache(&all);
-        assert_eq!(epochs.truncate_from_end(offset(at)).changed, left != all, "from end {at}");
+        assert_eq!(epochs.truncate_from_end(offset(at)), left != all, "from end {at}");
         assert_eq!(pairs(&epochs), left, "from end {at}");
     }
 }
@@ -115,7 +113,7 @@ fn epoch_without_records_ends_at_its_start() {
     let mut epochs = assigned(&[(0, 0), (1, 0)]);
     assert_eq!((end(&epochs, 1, 0), end(&epochs, 0, 0)), ((1, 0), (0, 0)));
     assert_eq!((end(&epochs, 1, 5), end(&epochs, 0, 5)), ((1, 5), (0, 0)));
-    let _ = epochs.assign(epoch(2), offset(5)).unwrap();
+    epochs.assign(epoch(2), offset(5)).unwrap();
     assert_eq!((end(&epochs, 2, 10), end(&epochs, 1, 10), end(&epochs, 0, 10)), ((2, 10), (1, 5), (0, 0)));
 }
 
@@ -129,40 +127,31 @@ fn repeated_assignments_keep_the_first_offset() {
 #[test]
 fn truncating_an_empty_cache_changes_nothing() {
     let mut epochs = LeaderEpochCache::new();
-    assert_eq!(epochs.truncate_from_start(offset(7)), EpochChange::NONE);
-    assert_eq!(epochs.truncate_from_end(offset(7)), EpochChange::NONE);
+    assert!(!epochs.truncate_from_start(offset(7)));
+    assert!(!epochs.truncate_from_end(offset(7)));
     assert_eq!((epochs.latest(), epochs.earliest()), (None, None));
-}
-
-#[test]
-fn clear_and_flush_always_writes_the_file() {
-    let mut epochs = cache(&[(2, 6), (3, 8), (4, 11)]);
-    assert_eq!(epochs.clear_and_flush(), EpochChange { changed: true, write: FileWrite::Now });
-    assert_eq!(epochs.latest(), None);
-    assert_eq!(epochs.clear_and_flush(), EpochChange { changed: false, write: FileWrite::Now });
 }
 
 #[test]
 fn truncating_both_ends_keeps_the_middle() {
     let mut epochs = cache(&[(2, 6), (3, 8), (4, 11)]);
-    assert_eq!(epochs.truncate_from_end(offset(11)), BACKGROUND);
-    assert_eq!(epochs.truncate_from_start(offset(8)), BACKGROUND);
+    assert!(epochs.truncate_from_end(offset(11)));
+    assert!(epochs.truncate_from_start(offset(8)));
     assert_eq!(pairs(&epochs), [(3, 8)]);
 }
 
 #[test]
 fn only_a_new_assignment_writes_the_file() {
     let mut epochs = LeaderEpochCache::new();
-    let now = EpochChange { changed: true, write: FileWrite::Now };
-    assert_eq!(epochs.assign(epoch(2), offset(6)), Ok(now));
-    assert_eq!(epochs.assign(epoch(2), offset(9)), Ok(EpochChange::NONE));
-    assert_eq!(epochs.assign(epoch(2), offset(5)), Ok(now));
+    assert_eq!(epochs.assign(epoch(2), offset(6)), Ok(true));
+    assert_eq!(epochs.assign(epoch(2), offset(9)), Ok(false));
+    assert_eq!(epochs.assign(epoch(2), offset(5)), Ok(true));
     let before = epochs.clone();
     for (e, o) in [(-1, 7), (3, -1)] {
         assert!(epochs.assign(epoch(e), offset(o)).is_err());
     }
     assert_eq!(epochs, before);
-    assert_eq!(epochs.clear(), EpochChange { changed: true, write: FileWrite::None });
+    epochs.clear();
     assert!(epochs.is_empty());
 }
 
@@ -176,13 +165,12 @@ proptest! {
         let mut epochs = LeaderEpochCache::new();
         for (step, e, o) in steps {
             let before = epochs.clone();
-            let change = match step {
+            let has_changed = match step {
                 0 => epochs.truncate_from_end(offset(o)),
                 1 => epochs.truncate_from_start(offset(o)),
-                _ => epochs.assign(epoch(e), offset(o)).unwrap_or(EpochChange::NONE),
+                _ => epochs.assign(epoch(e), offset(o)).unwrap_or(false),
             };
-            prop_assert_eq!(change.changed, before != epochs);
-            prop_assert_eq!(change.write != FileWrite::None, change.changed, "the file is written only after a change");
+            prop_assert_eq!(has_changed, before != epochs);
             let ascend = epochs
                 .entries()
                 .windows(2)

@@ -19,7 +19,7 @@ use kseg_io_backends::{Op, OpenHow, Verdict};
 
 use crate::error::{Error, Result};
 use crate::file_limits;
-use crate::kafka::leader_epoch::{EPOCH_JUMP_MAX, EpochEnd, FileWrite, LeaderEpochCache};
+use crate::kafka::leader_epoch::{EPOCH_JUMP_MAX, EpochEnd, LeaderEpochCache};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::sync::Ordering;
@@ -204,7 +204,7 @@ impl Inner {
         deferred: &mut Deferred,
         end: Offset,
     ) {
-        if self.epochs.write().truncate_from_end(end).changed {
+        if self.epochs.write().truncate_from_end(end) {
             writer.has_stale_epoch_file = true;
             self.write_epochs_later(deferred);
         }
@@ -297,7 +297,8 @@ impl Inner {
         Ok(())
     }
 
-    fn assign_in_memory(&self, epoch: LeaderEpoch, offset: Offset) -> Result<FileWrite> {
+    /// Returns whether the epochs have changed.
+    fn assign_in_memory(&self, epoch: LeaderEpoch, offset: Offset) -> Result<bool> {
         let log_end = self.marks().log_end.offset;
         let epochs = self.epochs.read();
         let last_used = epochs.entries().iter().rfind(|entry| entry.start_offset < log_end);
@@ -309,12 +310,12 @@ impl Inner {
         }
 
         let changed = self.epochs.write().assign(epoch, offset);
-        Ok(changed.map_err(|e| Error::InvalidArgument { what: e.to_string() })?.write)
+        changed.map_err(|e| Error::InvalidArgument { what: e.to_string() })
     }
 
     pub(crate) fn assign_epoch(&self, writer: &mut Writer, epoch: LeaderEpoch, offset: Offset) -> Result<()> {
         let before = self.epochs.read().clone();
-        if self.assign_in_memory(epoch, offset)? == FileWrite::Now
+        if self.assign_in_memory(epoch, offset)?
             && let Err(e) = self.write_epochs()
         {
             // Roll back, so that a retry writes the file.
@@ -330,7 +331,7 @@ impl Inner {
     /// On a full disk, a store saves its reserve and leaves the file as it is, if the start file shows the deletion. Each
     /// open trims the epochs again.
     pub(crate) fn trim_epochs(self: &Arc<Self>, start: Offset, deferred: &mut Deferred) {
-        let has_changed = self.epochs.write().truncate_from_start(start).write == FileWrite::Background;
+        let has_changed = self.epochs.write().truncate_from_start(start);
         let saves_space = || {
             self.mode.is_only_copy()
                 && self.recorder.stored_start() >= Some(start)

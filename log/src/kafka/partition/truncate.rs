@@ -22,7 +22,6 @@ use tracing::{info, warn};
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::mode::Mode;
-use crate::kafka::leader_epoch::FileWrite;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::{LogPosition, Mark};
 use crate::kafka::partition::producer_tracking::Replay;
@@ -470,9 +469,8 @@ impl Inner {
             marks.set_high_watermark(offset);
             marks.first_unstable = None;
         }
-        if self.epochs.write().clear_and_flush().write != FileWrite::None {
-            self.write_epochs()?;
-        }
+        self.epochs.write().clear();
+        self.write_epochs()?;
         self.reset_producers(writer, offset)?;
         self.rebuild_producers_again(writer, log_start, offset, Replay::IfProducers)?;
         self.high_watermark_moved(writer);

@@ -101,13 +101,10 @@ impl Inner {
                 if !self.epochs.read().knows(epoch, base) {
                     self.assign_epoch_of_batch(writer, deferred, epoch, base)?;
                 }
-            } else {
-                let had = !self.epochs.read().is_empty();
-                if had {
-                    self.check_not_tiered()?;
-                    let _ = self.epochs.write().clear_and_flush();
-                    self.write_epochs()?;
-                }
+            } else if !self.epochs.read().is_empty() {
+                self.check_not_tiered()?;
+                self.epochs.write().clear();
+                self.write_epochs()?;
             }
         }
         Ok(())

@@ -59,7 +59,6 @@ use super::kept_damage::Saving;
 use crate::embedded::hooks;
 use crate::error::Result;
 use crate::kafka::dir_shared::mode::Mode;
-use crate::kafka::leader_epoch::FileWrite;
 use crate::kafka::partition::Writer;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::{aborted_entry, observe};
@@ -167,9 +166,8 @@ impl Loading<'_> {
             self.report.emptied = true;
             let all = log.segments().as_slice().to_vec();
             self.set_aside(&all)?;
-            if log.epochs.write().clear_and_flush().write != FileWrite::None {
-                log.write_or_clear_epochs()?;
-            }
+            log.epochs.write().clear();
+            log.write_or_clear_epochs()?;
             writer.producers = log.list_producers()?;
             log.reset_producers(writer, self.log_start)?;
             return Ok(None);
