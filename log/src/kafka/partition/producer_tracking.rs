@@ -345,14 +345,7 @@ impl Inner {
     }
 
     pub(crate) fn remove_stray_snapshots(&self, writer: &mut Writer, bases: &BTreeSet<Offset>) -> Result<()> {
-        writer.producers.remove_stray_snapshots(&mut self.snapshots(), bases)?;
-        Ok(())
-    }
-
-    /// Clears the producer state and deletes all snapshots.
-    pub(crate) fn reset_producers(&self, writer: &mut Writer, offset: Offset) -> Result<()> {
-        writer.producers.truncate_fully_and_start_at(&mut self.snapshots(), offset)?;
-        Ok(())
+        writer.producers.remove_stray_snapshots(&mut self.snapshots(), bases)
     }
 
     /// Creates an empty producer state with the directory's list of snapshots.

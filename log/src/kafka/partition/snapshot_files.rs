@@ -17,7 +17,7 @@ use kseg_segment::internal::unused_cut_name;
 use kseg_segment::{FileKind, Suffix, file_name};
 use tracing::warn;
 
-use crate::error::{Error, Result, refuse_newer};
+use crate::error::{Result, refuse_newer};
 use crate::file_limits;
 use crate::files::segment_names::parse_padded_name;
 use crate::kafka::partition::producer_tracking::discard_unsaved;
@@ -86,8 +86,6 @@ impl<'l> Snapshots<'l> {
 }
 
 impl SnapshotStore for Snapshots<'_> {
-    type Error = Error;
-
     fn list(&mut self) -> Result<Vec<Offset>> {
         let entries = self.backend.names().list_names(self.dir)?;
         let snapshots = entries.iter().filter(|e| e.kind == Kind::File).filter_map(|e| {
@@ -152,8 +150,6 @@ impl SnapshotStore for Snapshots<'_> {
 pub(super) struct ReadOnly<'l>(pub(super) Snapshots<'l>);
 
 impl SnapshotStore for ReadOnly<'_> {
-    type Error = Error;
-
     fn list(&mut self) -> Result<Vec<Offset>> {
         self.0.list()
     }

@@ -471,7 +471,7 @@ impl Inner {
         }
         self.epochs.write().clear();
         self.write_epochs()?;
-        self.reset_producers(writer, offset)?;
+        writer.producers.truncate_fully_and_start_at(&mut self.snapshots(), offset)?;
         self.rebuild_producers_again(writer, log_start, offset, Replay::IfProducers)?;
         self.high_watermark_moved(writer);
 

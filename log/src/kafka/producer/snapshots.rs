@@ -10,31 +10,29 @@ use kseg_format::Offset;
 use kseg_format::producer_snapshot::{SnapshotEntry, SnapshotError, decode_snapshot, encode_snapshot};
 
 use super::{ProducerEntry, ProducerState, TransactionStart};
+use crate::error::Result;
 
 /// Storage for a partition's producer snapshots, each identified by its offset.
 pub(crate) trait SnapshotStore {
-    /// The error returned by storage operations.
-    type Error;
-
     /// Returns the offsets of all snapshots, in any order.
-    fn list(&mut self) -> Result<Vec<Offset>, Self::Error>;
+    fn list(&mut self) -> Result<Vec<Offset>>;
 
     /// Reads a snapshot. Fails if it does not exist.
-    fn read(&mut self, offset: Offset) -> Result<Vec<u8>, Self::Error>;
+    fn read(&mut self, offset: Offset) -> Result<Vec<u8>>;
 
     /// Creates or overwrites a snapshot. If `durable` is set, syncs it before returning.
-    fn write(&mut self, offset: Offset, bytes: &[u8], durable: bool) -> Result<(), Self::Error>;
+    fn write(&mut self, offset: Offset, bytes: &[u8], durable: bool) -> Result<()>;
 
     /// Deletes a snapshot. Succeeds if it does not exist.
-    fn delete(&mut self, offset: Offset) -> Result<(), Self::Error>;
+    fn delete(&mut self, offset: Offset) -> Result<()>;
 
     /// Returns whether another program has written the file. No call removes such a file.
-    fn is_foreign(&mut self, _offset: Offset) -> Result<bool, Self::Error> {
+    fn is_foreign(&mut self, _offset: Offset) -> Result<bool> {
         Ok(false)
     }
 
     /// Adds the `.deleted` suffix to a snapshot's file name. Returns `false` if it does not exist.
-    fn mark_deleted(&mut self, offset: Offset) -> Result<bool, Self::Error>;
+    fn mark_deleted(&mut self, offset: Offset) -> Result<bool>;
 }
 
 /// A producer snapshot that was deleted because it could not be decoded.
@@ -51,7 +49,7 @@ impl ProducerState {
     ///
     /// # Errors
     /// Returns any error from `store`.
-    pub(crate) fn list_snapshots<S: SnapshotStore>(&mut self, store: &mut S) -> Result<(), S::Error> {
+    pub(crate) fn list_snapshots(&mut self, store: &mut dyn SnapshotStore) -> Result<()> {
         self.snapshots = store.list()?.into_iter().collect();
         Ok(())
     }
@@ -64,11 +62,7 @@ impl ProducerState {
     }
 
     /// Lists a withheld snapshot again if it is valid, and deletes it otherwise. Returns whether it is valid.
-    pub(crate) fn adopt_snapshot<S: SnapshotStore>(
-        &mut self,
-        store: &mut S,
-        offset: Offset,
-    ) -> Result<bool, S::Error> {
+    pub(crate) fn adopt_snapshot(&mut self, store: &mut dyn SnapshotStore, offset: Offset) -> Result<bool> {
         let is_valid = decode_snapshot(&store.read(offset)?).is_ok();
         if is_valid {
             self.snapshots.insert(offset);
@@ -98,11 +92,11 @@ impl ProducerState {
     ///
     /// # Errors
     /// Returns any error from `store`, leaving the state unchanged.
-    pub(crate) fn take_snapshot<S: SnapshotStore>(
+    pub(crate) fn take_snapshot(
         &mut self,
-        store: &mut S,
+        store: &mut dyn SnapshotStore,
         durable: bool,
-    ) -> Result<Option<Offset>, S::Error> {
+    ) -> Result<Option<Offset>> {
         // Without producers, the log start counts as a snapshot.
         let latest =
             if self.producers.is_empty() { Some(self.last_snapshot) } else { self.latest_snapshot() };
@@ -123,13 +117,13 @@ impl ProducerState {
     /// then replay the batches from [`ProducerState::map_end`] on.
     ///
     /// The batches before the log start have producers too, and a snapshot among them may be the only record of earlier ones.
-    pub(crate) fn reload<S: SnapshotStore>(
+    pub(crate) fn reload(
         &mut self,
-        store: &mut S,
+        store: &mut dyn SnapshotStore,
         first: Offset,
         log: Range<Offset>,
         now_ms: i64,
-    ) -> Result<Vec<DiscardedSnapshot>, S::Error> {
+    ) -> Result<Vec<DiscardedSnapshot>> {
         let early = self.snapshots.range(..=first.max(log.start));
         let late =
             self.snapshots.range(log.end..).filter(|&&offset| offset > log.end.max(first).max(log.start));
@@ -178,11 +172,7 @@ impl ProducerState {
     }
 
     /// Loads the newest valid snapshot, if there is one.
-    fn load<S: SnapshotStore>(
-        &mut self,
-        store: &mut S,
-        now_ms: i64,
-    ) -> Result<Vec<DiscardedSnapshot>, S::Error> {
+    fn load(&mut self, store: &mut dyn SnapshotStore, now_ms: i64) -> Result<Vec<DiscardedSnapshot>> {
         let mut discarded = Vec::new();
         while let Some(offset) = self.latest_snapshot() {
             match decode_snapshot(&store.read(offset)?) {
@@ -220,11 +210,11 @@ impl ProducerState {
     ///
     /// # Errors
     /// Returns any error from `store`.
-    pub(crate) fn truncate_fully_and_start_at<S: SnapshotStore>(
+    pub(crate) fn truncate_fully_and_start_at(
         &mut self,
-        store: &mut S,
+        store: &mut dyn SnapshotStore,
         offset: Offset,
-    ) -> Result<(), S::Error> {
+    ) -> Result<()> {
         self.forget_all();
         while let Some(snapshot) = self.latest_snapshot() {
             self.delete_snapshot(store, snapshot)?;
@@ -242,18 +232,17 @@ impl ProducerState {
         self.last_snapshot = self.latest_snapshot().unwrap_or(log_start);
     }
 
-    /// Reloads the list of snapshots and deletes those that match no segment's base offset. Returns the
-    /// deleted offsets.
+    /// Reloads the list of snapshots and deletes those that match no segment's base offset.
     ///
     /// The newest such snapshot is kept if it is above the last segment's base offset.
     ///
     /// # Errors
     /// Returns any error from `store`.
-    pub(crate) fn remove_stray_snapshots<S: SnapshotStore>(
+    pub(crate) fn remove_stray_snapshots(
         &mut self,
-        store: &mut S,
+        store: &mut dyn SnapshotStore,
         segment_bases: &BTreeSet<Offset>,
-    ) -> Result<Vec<Offset>, S::Error> {
+    ) -> Result<()> {
         self.list_snapshots(store)?;
         let mut strays: Vec<Offset> = self.snapshots.difference(segment_bases).copied().collect();
 
@@ -267,10 +256,7 @@ impl ProducerState {
         if strays.last() >= segment_bases.last() {
             strays.pop();
         }
-        for stray in &strays {
-            self.delete_snapshot(store, *stray)?;
-        }
-        Ok(strays)
+        strays.into_iter().try_for_each(|stray| self.delete_snapshot(store, stray))
     }
 
     /// Stops tracking the snapshot at `offset` and adds the `.deleted` suffix to its file. Returns `false` if
@@ -278,19 +264,15 @@ impl ProducerState {
     ///
     /// # Errors
     /// Returns any error from `store`.
-    pub(crate) fn mark_snapshot_deleted<S: SnapshotStore>(
+    pub(crate) fn mark_snapshot_deleted(
         &mut self,
-        store: &mut S,
+        store: &mut dyn SnapshotStore,
         offset: Offset,
-    ) -> Result<bool, S::Error> {
+    ) -> Result<bool> {
         if self.snapshots.remove(&offset) { store.mark_deleted(offset) } else { Ok(false) }
     }
 
-    pub(crate) fn delete_snapshot<S: SnapshotStore>(
-        &mut self,
-        store: &mut S,
-        offset: Offset,
-    ) -> Result<(), S::Error> {
+    pub(crate) fn delete_snapshot(&mut self, store: &mut dyn SnapshotStore, offset: Offset) -> Result<()> {
         store.delete(offset)?;
         self.snapshots.remove(&offset);
         Ok(())

@@ -169,7 +169,7 @@ impl Loading<'_> {
             log.epochs.write().clear();
             log.write_or_clear_epochs()?;
             writer.producers = log.list_producers()?;
-            log.reset_producers(writer, self.log_start)?;
+            writer.producers.truncate_fully_and_start_at(&mut log.snapshots(), self.log_start)?;
             return Ok(None);
         }
         Ok(end)

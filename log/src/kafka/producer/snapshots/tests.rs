@@ -4,6 +4,7 @@ use kseg_format::{Origin, ProducerId, Sequence};
 
 use super::super::tests::{data, in_transaction};
 use super::*;
+use crate::error::Error;
 
 const CLIENT: Origin = Origin::Client;
 
@@ -12,36 +13,42 @@ const CLIENT: Origin = Origin::Client;
 struct Files {
     files: BTreeMap<i64, Vec<u8>>,
     marked: Vec<i64>,
+    /// Whether listings and writes fail.
+    fails: bool,
 }
 
 impl Files {
     fn offsets(&self) -> Vec<i64> {
         self.files.keys().copied().collect()
     }
+
+    fn check(&self, call: &str) -> Result<()> {
+        if self.fails { Err(Error::InvalidArgument { what: call.to_owned() }) } else { Ok(()) }
+    }
 }
 
 impl SnapshotStore for Files {
-    type Error = String;
-
-    fn list(&mut self) -> Result<Vec<Offset>, String> {
+    fn list(&mut self) -> Result<Vec<Offset>> {
+        self.check("list")?;
         Ok(self.files.keys().copied().map(Offset::new).collect())
     }
 
-    fn read(&mut self, offset: Offset) -> Result<Vec<u8>, String> {
-        self.files.get(&offset.get()).cloned().ok_or_else(|| format!("no snapshot {offset}"))
+    fn read(&mut self, offset: Offset) -> Result<Vec<u8>> {
+        Ok(self.files[&offset.get()].clone())
     }
 
-    fn write(&mut self, offset: Offset, bytes: &[u8], _durable: bool) -> Result<(), String> {
+    fn write(&mut self, offset: Offset, bytes: &[u8], _durable: bool) -> Result<()> {
+        self.check("write")?;
         self.files.insert(offset.get(), bytes.to_vec());
         Ok(())
     }
 
-    fn delete(&mut self, offset: Offset) -> Result<(), String> {
+    fn delete(&mut self, offset: Offset) -> Result<()> {
         self.files.remove(&offset.get());
         Ok(())
     }
 
-    fn mark_deleted(&mut self, offset: Offset) -> Result<bool, String> {
+    fn mark_deleted(&mut self, offset: Offset) -> Result<bool> {
         let there = self.files.remove(&offset.get()).is_some();
         self.marked.extend(there.then_some(offset.get()));
         Ok(there)
@@ -99,8 +106,8 @@ fn only_the_newest_stray_above_all_segments_is_kept() {
     let (mut state, mut files) = with_snapshots(&[2, 5, 42]);
     assert_eq!(snapshot(&mut state, &mut files), None);
     let bases = |bases: &[i64]| bases.iter().copied().map(Offset::new).collect();
-    let removed = state.remove_stray_snapshots(&mut files, &bases(&[5])).unwrap();
-    assert_eq!((files.offsets(), removed), (vec![5, 42], vec![Offset::new(2)]));
+    state.remove_stray_snapshots(&mut files, &bases(&[5])).unwrap();
+    assert_eq!(files.offsets(), [5, 42]);
     let (mut state, mut files) = with_snapshots(&[2, 5, 42]);
     state.remove_stray_snapshots(&mut files, &bases(&[42])).unwrap();
     assert_eq!(files.offsets(), [42]);
@@ -186,12 +193,12 @@ fn expired_producers_are_not_loaded() {
 #[test]
 fn marking_a_snapshot_deleted_reports_whether_it_existed() {
     let (mut state, mut files) = with_snapshots(&[5]);
-    assert_eq!(state.mark_snapshot_deleted(&mut files, Offset::new(4)), Ok(false));
-    assert_eq!(state.mark_snapshot_deleted(&mut files, Offset::new(5)), Ok(true));
+    assert!(!state.mark_snapshot_deleted(&mut files, Offset::new(4)).unwrap());
+    assert!(state.mark_snapshot_deleted(&mut files, Offset::new(5)).unwrap());
     assert_eq!((files.marked.as_slice(), state.latest_snapshot()), (&[5][..], None));
     let (mut state, mut files) = with_snapshots(&[5]);
     files.files.clear();
-    assert_eq!(state.mark_snapshot_deleted(&mut files, Offset::new(5)), Ok(false));
+    assert!(!state.mark_snapshot_deleted(&mut files, Offset::new(5)).unwrap());
     assert_eq!(state.latest_snapshot(), None);
 }
 
@@ -314,29 +321,13 @@ fn a_log_start_forgets_decided_transactions_below_it() {
 
 #[test]
 fn store_error_leaves_the_state_unchanged() {
-    struct Full;
-    impl SnapshotStore for Full {
-        type Error = &'static str;
-        fn list(&mut self) -> Result<Vec<Offset>, &'static str> {
-            Err("list")
-        }
-        fn read(&mut self, _: Offset) -> Result<Vec<u8>, &'static str> {
-            Err("read")
-        }
-        fn write(&mut self, _: Offset, _: &[u8], _: bool) -> Result<(), &'static str> {
-            Err("write")
-        }
-        fn delete(&mut self, _: Offset) -> Result<(), &'static str> {
-            Err("delete")
-        }
-        fn mark_deleted(&mut self, _: Offset) -> Result<bool, &'static str> {
-            Err("mark")
-        }
-    }
     let (mut state, mut files) = with_snapshots(&[2]);
     state.append(CLIENT, data(1, 0, 1, 2)).unwrap();
-    assert_eq!(state.take_snapshot(&mut Full, true), Err("write"));
-    assert_eq!(state.list_snapshots(&mut Full), Err("list"));
+    let full = &mut Files { fails: true, ..Files::default() };
+    assert!(
+        matches!(state.take_snapshot(full, true), Err(Error::InvalidArgument { what }) if what == "write")
+    );
+    assert!(matches!(state.list_snapshots(full), Err(Error::InvalidArgument { what }) if what == "list"));
     assert_eq!(state.latest_snapshot(), Some(Offset::new(2)));
     assert_eq!(snapshot(&mut state, &mut files), Some(3));
 }
