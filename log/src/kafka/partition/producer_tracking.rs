@@ -17,7 +17,7 @@ use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::replay_warnings::{ProducerWarningReason, ReplayWarnings};
 use crate::kafka::partition::segment_list::Segments;
-use crate::kafka::partition::snapshot_files::{ReadOnly, Snapshots};
+use crate::kafka::partition::snapshot_files::Snapshots;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::kafka::producer::{
     BatchEffect, CompletedTransaction, EndMarker, ProducerBatch, ProducerState, ProducerUpdate,
@@ -507,7 +507,7 @@ impl Inner {
         offsets: Range<Offset>,
         doubts: &mut ReplayWarnings,
     ) -> Result<ProducerState> {
-        let mut store = ReadOnly(self.snapshots());
+        let mut store = self.snapshots().keeping_files();
         let mut state = ProducerState::new(self.producer_expiration_ms);
         state.list_snapshots(&mut store)?;
         // A corrupt snapshot is reported later, when it is deleted.

@@ -38,11 +38,18 @@ enum Author {
 pub(crate) struct Snapshots<'l> {
     backend: &'l dyn Backend,
     dir: &'l Path,
+    /// Whether deletions are ignored.
+    keeps_files: bool,
 }
 
 impl<'l> Snapshots<'l> {
     pub(crate) fn new(backend: &'l dyn Backend, dir: &'l Path) -> Self {
-        Snapshots { backend, dir }
+        Snapshots { backend, dir, keeps_files: false }
+    }
+
+    /// Makes [`delete`](SnapshotStore::delete) do nothing, so that a reload changes no file.
+    pub(super) fn keeping_files(self) -> Self {
+        Snapshots { keeps_files: true, ..self }
     }
 
     pub(super) fn path(&self, offset: Offset, suffix: Suffix) -> PathBuf {
@@ -118,6 +125,10 @@ impl SnapshotStore for Snapshots<'_> {
     }
 
     fn delete(&mut self, offset: Offset) -> Result<()> {
+        if self.keeps_files {
+            return Ok(());
+        }
+
         match self.author(offset)? {
             Some(Author::Log) => _ = self.backend.names().remove(&self.path(offset, Suffix::None))?,
             Some(Author::Unknown) => self.set_aside(offset)?,
@@ -143,30 +154,5 @@ impl SnapshotStore for Snapshots<'_> {
             Err(error) if error.verdict() == Verdict::NoSpace => self.delete(offset).map(|()| false),
             renamed => Ok(renamed.map(|()| true)?),
         }
-    }
-}
-
-/// A snapshot store that ignores writes and deletions.
-pub(super) struct ReadOnly<'l>(pub(super) Snapshots<'l>);
-
-impl SnapshotStore for ReadOnly<'_> {
-    fn list(&mut self) -> Result<Vec<Offset>> {
-        self.0.list()
-    }
-
-    fn read(&mut self, offset: Offset) -> Result<Vec<u8>> {
-        self.0.read(offset)
-    }
-
-    fn write(&mut self, _: Offset, _: &[u8], _: bool) -> Result<()> {
-        Ok(())
-    }
-
-    fn delete(&mut self, _: Offset) -> Result<()> {
-        Ok(())
-    }
-
-    fn mark_deleted(&mut self, _: Offset) -> Result<bool> {
-        Ok(false)
     }
 }
