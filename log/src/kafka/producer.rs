@@ -37,13 +37,13 @@ pub use update::{EndMarker, TransactionVersion};
 use verification::Verification;
 pub use verification::{TransactionRequest, VerificationGuard};
 
-/// The physical location of a batch: a segment and a byte position.
+/// The physical location of an offset: a segment and a byte position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SegmentPosition {
+pub struct LogPosition {
     /// Base offset of the segment.
-    pub segment_base: Offset,
-    /// Position in the segment's file.
-    pub position: u32,
+    pub segment: Offset,
+    /// The byte position in the segment's `.log` file.
+    pub position: u64,
 }
 
 /// The beginning of a transaction.
@@ -54,7 +54,7 @@ pub(crate) struct TransactionStart {
     /// The base offset of the transaction's first batch.
     pub offset: Offset,
     /// The location of the first batch. `None` if unknown, for example after loading a snapshot.
-    pub position: Option<SegmentPosition>,
+    pub position: Option<LogPosition>,
 }
 
 /// A transaction that was committed or aborted.
@@ -259,7 +259,7 @@ impl ProducerState {
     pub(crate) fn forget_positions(&mut self, segments: &[Offset]) {
         let completed = self.completed.values_mut().map(|(start, _)| start);
         for start in self.ongoing.values_mut().chain(completed) {
-            if start.position.is_some_and(|p| segments.contains(&p.segment_base)) {
+            if start.position.is_some_and(|p| segments.contains(&p.segment)) {
                 start.position = None;
             }
         }

@@ -3,15 +3,7 @@
 use kseg_format::Offset;
 
 use crate::kafka::partition::read::Isolation;
-
-/// The physical location of an offset: a segment and a byte position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogPosition {
-    /// Base offset of the segment.
-    pub segment: Offset,
-    /// The byte position in the segment's `.log` file.
-    pub position: u64,
-}
+pub use crate::kafka::producer::LogPosition;
 
 /// An offset with an optional cached location (Kafka's `LogOffsetMetadata`).
 ///

@@ -21,7 +21,7 @@ use crate::kafka::partition::snapshot_files::Snapshots;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::kafka::producer::{
     BatchEffect, CompletedTransaction, EndMarker, ProducerBatch, ProducerState, ProducerUpdate,
-    SegmentPosition, TransactionRequest, TransactionVersion, VerificationGuard,
+    TransactionRequest, TransactionVersion, VerificationGuard,
 };
 use crate::runtime::random::random;
 use crate::sync::Ordering;
@@ -84,7 +84,7 @@ pub(crate) fn observe(
     let marker = marker_of(batch).map_err(ProducerWarningReason::Marker)?;
     let mut update = ProducerUpdate::new(Origin::Replication, None);
     let _ = update
-        .append_batch(state, batch.header(), marker.as_ref(), position(place))
+        .append_batch(state, batch.header(), marker.as_ref(), Some(place))
         .map_err(ProducerWarningReason::Producer)?;
     for completed in state.commit(update) {
         ended.push((completed, state.last_stable_offset(&completed)));
@@ -102,10 +102,6 @@ pub(crate) fn aborted_entry((ended, stable): &(CompletedTransaction, Offset)) ->
         last_offset: ended.last_offset,
         last_stable_offset: *stable,
     })
-}
-
-fn position(place: LogPosition) -> Option<SegmentPosition> {
-    Some(SegmentPosition { segment_base: place.segment, position: u32::try_from(place.position).ok()? })
 }
 
 /// # Verifying transactions
@@ -185,8 +181,7 @@ impl Inner {
             }
             let marker = marker_of(&batch).map_err(decode)?;
             let place = LogPosition { position: place.position + at as u64, ..place };
-            let effect =
-                update.append_batch(&writer.producers, batch.header(), marker.as_ref(), position(place));
+            let effect = update.append_batch(&writer.producers, batch.header(), marker.as_ref(), Some(place));
             match effect.map_err(|source| Error::Producer { dir: self.dir.clone(), source })? {
                 BatchEffect::Duplicate(batch) => return Ok(ProducerCheck::Duplicate(batch)),
                 BatchEffect::Nothing | BatchEffect::Data | BatchEffect::Marker(_) => {}
@@ -562,7 +557,7 @@ impl Inner {
             let place = LogPosition { segment: segment.base_offset(), position: position_in_file };
             let added = marker_of(&batch).map_err(ProducerWarningReason::Marker).and_then(|marker| {
                 update
-                    .append_batch(state, &header, marker.as_ref(), position(place))
+                    .append_batch(state, &header, marker.as_ref(), Some(place))
                     .map_err(ProducerWarningReason::Producer)
             });
             // A batch that conflicts with the state is reported but stays in the log.

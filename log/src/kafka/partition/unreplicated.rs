@@ -9,7 +9,7 @@ use std::ops::{ControlFlow, Range};
 use kseg_format::{Offset, ProducerId};
 
 use crate::error::Result;
-use crate::kafka::partition::marks::{LogPosition, Mark};
+use crate::kafka::partition::marks::Mark;
 use crate::kafka::partition::replay_warnings::ReplayWarnings;
 use crate::kafka::partition::{Inner, Writer};
 use crate::kafka::producer::ProducerState;
@@ -125,12 +125,7 @@ impl Inner {
 }
 
 fn first_unstable(producers: &ProducerState, log_start: Offset, high_watermark: Offset) -> Option<Mark> {
-    let first = producers.first_unstable().map(|start| Mark {
-        offset: start.offset,
-        place: start
-            .position
-            .map(|at| LogPosition { segment: at.segment_base, position: at.position.into() }),
-    });
+    let first = producers.first_unstable().map(|start| Mark { offset: start.offset, place: start.position });
     let has_unlisted = producers.unlisted_markers_end().is_some_and(|end| high_watermark < end);
 
     match first {

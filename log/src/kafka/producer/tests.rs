@@ -619,7 +619,7 @@ fn working_copy_tracks_the_batches_of_one_append() {
 #[test]
 fn transaction_start_keeps_its_segment_position() {
     let mut state = ProducerState::for_tests();
-    let place = SegmentPosition { segment_base: Offset::new(990_000), position: 234_224 };
+    let place = LogPosition { segment: Offset::new(990_000), position: 234_224 };
     let mut update = ProducerUpdate::new(CLIENT, V0);
     let _ =
         update.append_batch(&state, &in_transaction(1, 0, 0, 992_342).header(), None, Some(place)).unwrap();

@@ -11,7 +11,7 @@ use kseg_format::{
 use super::entry::{ProducerBatch, ProducerEntry};
 use super::id_map::IdHasher;
 use super::verification::{Verification, VerificationGuard};
-use super::{CompletedTransaction, ProducerState, ProducerStateError, SegmentPosition, TransactionStart};
+use super::{CompletedTransaction, LogPosition, ProducerState, ProducerStateError, TransactionStart};
 
 /// The number of producers in one append above which a hash map replaces linear search.
 const LINEAR_SEARCH_MAX: usize = 4;
@@ -146,7 +146,7 @@ impl ProducerUpdate {
         state: &ProducerState,
         header: &BatchHeader,
         marker: Option<&EndMarker>,
-        position: Option<SegmentPosition>,
+        position: Option<LogPosition>,
     ) -> Result<BatchEffect, ProducerStateError> {
         let Some((id, offset)) = producer_and_offset(header) else { return Ok(BatchEffect::Nothing) };
         // A follower needs the committed entry only for the first batch of each producer.
