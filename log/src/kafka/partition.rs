@@ -271,7 +271,7 @@ pub(crate) struct FolderLock {
 pub(crate) type DirLock = Arc<Box<dyn Held>>;
 
 /// The state protected by the writer lock.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Writer {
     pub(crate) producers: ProducerState,
     /// Counts truncations that reached a sealed segment.

@@ -75,7 +75,7 @@ pub(crate) struct CompletedTransaction {
 ///
 /// Validate an append with a [`ProducerUpdate`], write it, and then [`commit`](Self::commit) the update.
 /// Snapshots of the state are saved through a [`SnapshotStore`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ProducerState {
     producers: IdMap<ProducerEntry>,
     verifications: IdMap<Verification>,
@@ -98,18 +98,7 @@ impl ProducerState {
     ///
     /// Idle producers expire after `expiration_ms`.
     pub(crate) fn new(expiration_ms: i64) -> ProducerState {
-        ProducerState {
-            producers: IdMap::default(),
-            verifications: IdMap::default(),
-            ongoing: BTreeMap::new(),
-            completed: BTreeMap::new(),
-            unlisted_markers_end: None,
-            empty_since: None,
-            map_end: Offset::ZERO,
-            last_snapshot: Offset::ZERO,
-            snapshots: BTreeSet::new(),
-            expiration_ms,
-        }
+        ProducerState { expiration_ms, ..ProducerState::default() }
     }
 
     /// Returns the state of producer `id`, if it is tracked.

@@ -55,7 +55,7 @@ pub struct AppendInfo {
 }
 
 /// A summary of the batches being appended, updated when their offsets are assigned.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Analysis {
     first_offset: Option<Offset>,
     /// Last offset of the first batch.
@@ -343,12 +343,10 @@ impl Log {
                 last_offset: last,
                 max_timestamp,
                 valid_bytes: size,
-                source_codec: Codec::None,
-                log_append_time: None,
                 leader_epoch: Some(leader_epoch),
-                any_producer: false,
                 now_ms,
                 durable,
+                ..Analysis::default()
             };
 
             let origin = (Origin::Client, TransactionRequest::default());
@@ -493,12 +491,9 @@ impl Inner {
             last_offset: first.last_offset(),
             max_timestamp: first.max_timestamp(),
             valid_bytes: batches.len(),
-            source_codec: Codec::None,
-            log_append_time: None,
             leader_epoch: first.leader_epoch(),
-            any_producer: false,
             now_ms: self.clock.now_ms(),
-            durable: false,
+            ..Analysis::default()
         };
         for header in headers {
             seen.last_offset = header.last_offset();

@@ -122,9 +122,3 @@ impl AppendTasks {
         true
     }
 }
-
-impl std::fmt::Debug for AppendTasks {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("AppendTasks").finish_non_exhaustive()
-    }
-}

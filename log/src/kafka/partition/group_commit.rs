@@ -49,7 +49,7 @@ const WAIT_MAX: Duration = Duration::from_millis(1);
 const IDLE_MAX: Duration = Duration::from_micros(200);
 
 /// The group commit state of one log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct GroupCommit {
     table: Mutex<CommitState>,
     /// The number of waiting threads and tasks, which the leader can watch without locking the table.
@@ -135,10 +135,6 @@ struct FlushPacing {
 }
 
 impl GroupCommit {
-    pub(crate) fn new() -> Self {
-        Self { table: Mutex::new(CommitState::default()), here: AtomicUsize::new(0), task: Arc::default() }
-    }
-
     pub(crate) fn task_guard(&self) -> FlushTaskGuard {
         FlushTaskGuard(Arc::clone(&self.task))
     }

@@ -8,7 +8,7 @@ pub use crate::kafka::producer::LogPosition;
 /// An offset with an optional cached location (Kafka's `LogOffsetMetadata`).
 ///
 /// Resolving the location never changes the offset, even if it is inside a batch or in a gap.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mark {
     /// The offset.
     pub(crate) offset: Offset,
@@ -27,7 +27,7 @@ impl Mark {
 ///
 /// Normally `log_start <= last stable <= high_watermark <= log_end` and `recovery_point <= log_end`. A full
 /// truncation can put the log start and high watermark above the log end, until appends catch up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Marks {
     /// First offset that may be read.
     pub(crate) log_start: Offset,
@@ -175,21 +175,12 @@ mod tests {
     fn marks(log_start: i64, high_watermark: i64, log_end: i64) -> Marks {
         Marks {
             log_start: Offset::new(log_start),
-            deleted_before: Offset::ZERO,
             log_end: Mark {
                 offset: Offset::new(log_end),
                 place: Some(LogPosition { segment: Offset::ZERO, position: 100 }),
             },
             high_watermark: Mark::at(Offset::new(high_watermark)),
-            tail_end: Offset::ZERO,
-            first_unstable: None,
-            recovery_point: Offset::ZERO,
-            durable: Offset::ZERO,
-            indexed_end: Offset::ZERO,
-            swaps: 0,
-            truncations: 0,
-            dropped_from: None,
-            ceiling: None,
+            ..Marks::default()
         }
     }
 

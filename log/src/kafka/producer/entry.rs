@@ -58,8 +58,8 @@ impl ProducerBatch {
     }
 }
 
-/// The last batches of a producer, oldest first.
-#[derive(Clone, Copy)]
+/// The last batches of a producer, oldest first. The unused slots are those of [`EMPTY`](Self::EMPTY).
+#[derive(Clone, Copy, PartialEq, Eq)]
 struct RecentBatches {
     slots: [ProducerBatch; BATCHES_KEPT],
     len: u8,
@@ -95,7 +95,7 @@ impl fmt::Debug for RecentBatches {
 /// Any change of epoch, including a decrease, clears the recent batches.
 ///
 /// Source: Kafka `ProducerStateEntry`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerEntry {
     id: ProducerId,
     epoch: i16,
@@ -104,17 +104,6 @@ pub struct ProducerEntry {
     transaction_start: Option<Offset>,
     batches: RecentBatches,
 }
-
-impl PartialEq for ProducerEntry {
-    fn eq(&self, other: &ProducerEntry) -> bool {
-        let fields = |entry: &ProducerEntry| {
-            (entry.id, entry.epoch, entry.coordinator_epoch, entry.last_timestamp, entry.transaction_start)
-        };
-        fields(self) == fields(other) && self.batches() == other.batches()
-    }
-}
-
-impl Eq for ProducerEntry {}
 
 impl From<SnapshotEntry> for ProducerEntry {
     /// Restores a producer from a snapshot, which stores only its last batch.

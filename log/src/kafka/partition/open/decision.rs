@@ -96,7 +96,7 @@ impl RefuseReason {
 }
 
 /// The facts about the first damage in a segment. Those that need I/O are `None` until the decision requests them.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DamageFacts {
     /// The offset at which the damaged batch should start.
     pub(super) offset: Offset,

@@ -32,10 +32,7 @@ impl Loading<'_> {
             recovery_point: self.recovery_point,
             is_raised: position < checked.valid_bytes,
             is_last_segment: later.iter().all(|segment| segment.size() == 0),
-            has_pending_file: None,
-            has_unwritten_tail: None,
-            hides_batch: None,
-            remains: None,
+            ..DamageFacts::default()
         }
     }
 

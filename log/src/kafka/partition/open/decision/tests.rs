@@ -83,10 +83,7 @@ impl Case {
             recovery_point: self.recovery_point,
             is_raised: self.is_raised,
             is_last_segment: self.is_last_segment,
-            has_pending_file: None,
-            has_unwritten_tail: None,
-            hides_batch: None,
-            remains: None,
+            ..DamageFacts::default()
         };
 
         loop {
