@@ -145,7 +145,7 @@ impl GroupCommit {
         table.waiting.push(Arc::clone(&waiting));
         self.count(&mut table);
         drop(table);
-        // Pairs with the store in `wake`.
+        // Pairs with the store in `settle_in`.
         while !waiting.woken.load(Ordering::Acquire) {
             park();
         }
@@ -243,19 +243,29 @@ impl Inner {
 
     /// Resolves handles with [`CommitState::settle`] and wakes their waiters.
     fn settle(&self, not: Option<(Offset, Arc<Refusal>)>) {
-        let mut table = self.group_commit.table.lock();
-        let wakers = self.settle_in(&mut table, not);
-        let waiting = std::mem::take(&mut table.waiting);
-        self.group_commit.count(&mut table);
-        drop(table);
-        wake(waiting, wakers);
+        let wakers = self.settle_in(self.group_commit.table.lock(), not);
+        wakers.into_iter().for_each(Waker::wake);
     }
 
     /// Like [`settle`](Self::settle), but returns the wakers instead of calling them.
-    fn settle_in(&self, table: &mut CommitState, not: Option<(Offset, Arc<Refusal>)>) -> Vec<Waker> {
+    fn settle_in(
+        &self,
+        mut table: MutexGuard<'_, CommitState>,
+        not: Option<(Offset, Arc<Refusal>)>,
+    ) -> Vec<Waker> {
         // Read under the table lock. A value from before a truncation could wrongly complete newer handles.
         let durable = self.marks.read().durable;
-        table.settle(durable, not)
+        let wakers = table.settle(durable, not);
+        let waiting = std::mem::take(&mut table.waiting);
+        self.group_commit.count(&mut table);
+        drop(table);
+
+        for waiter in waiting {
+            // Pairs with the load in `wait_for_end`.
+            waiter.woken.store(true, Ordering::Release);
+            waiter.thread.unpark();
+        }
+        wakers
     }
 
     /// Completes the handles whose records have become durable.
@@ -288,12 +298,7 @@ impl Inner {
         table.gathering = None;
         let waited = table.waiting.len() + table.awaited;
         table.pace.flushed(begun, waited);
-        let wakers = self.settle_in(&mut table, not);
-        let waiting = std::mem::take(&mut table.waiting);
-        self.group_commit.count(&mut table);
-        drop(table);
-        wake(waiting, Vec::new());
-        (result, wakers)
+        (result, self.settle_in(table, not))
     }
 
     /// Makes the records below `end` durable through group commit, excluding any that are truncated
@@ -324,7 +329,7 @@ impl Inner {
                 continue;
             }
             let (result, wakers) = self.lead(table);
-            wake(Vec::new(), wakers);
+            wakers.into_iter().for_each(Waker::wake);
             if let Err(error) = result {
                 // The failure may affect only later records.
                 return match answer(&self.group_commit.table.lock()) {
@@ -379,21 +384,12 @@ impl FlushTask {
         let (wakers, again) = self.log.upgrade().map(|log| log.flush_awaited()).unwrap_or_default();
         // A waker may drop the log, which takes this lock.
         drop(running);
-        wake(Vec::new(), wakers);
+        wakers.into_iter().for_each(Waker::wake);
         // Reschedule instead of looping, so that other logs get a turn.
         if again {
             self.spawn();
         }
     }
-}
-
-fn wake(waiting: Vec<Arc<Waiter>>, wakers: Vec<Waker>) {
-    for waiting in waiting {
-        // Pairs with the load in `wait_for_end`.
-        waiting.woken.store(true, Ordering::Release);
-        waiting.thread.unpark();
-    }
-    wakers.into_iter().for_each(Waker::wake);
 }
 
 /// A handle that completes when appended records are durable. Call [`wait`](Self::wait) or await it.
