@@ -7,8 +7,8 @@
 
 use std::time::UNIX_EPOCH;
 
-use kseg_format::Timestamp;
-use kseg_segment::{RollCheck, Segment, roll_reason};
+use kseg_format::{Offset, Timestamp};
+use kseg_segment::{Segment, roll_reason};
 
 use crate::error::Result;
 use crate::kafka::partition::append_cache::AppendCache;
@@ -29,16 +29,22 @@ impl Log {
 }
 
 impl Inner {
-    /// Returns whether an append with this `check` must roll the active segment.
+    /// Returns whether the active segment must roll before an append of `size` bytes, whose largest timestamp is `newest`.
     #[inline(always)]
     pub(super) fn must_roll(
         &self,
         writer: &mut Writer,
         cache: &AppendCache,
-        check: &RollCheck,
         now_ms: i64,
+        size: u64,
+        newest: Option<Timestamp>,
+        last: Offset,
     ) -> Result<bool> {
-        if roll_reason(check).is_some() {
+        let check = cache
+            .active
+            .roll_check(now_ms, size, newest, last, cache.segment_size_max, cache.age_max_ms)
+            .map_err(|error| self.wrap(error))?;
+        if roll_reason(&check).is_some() {
             return Ok(true);
         }
         if !self.mode.is_only_copy() {

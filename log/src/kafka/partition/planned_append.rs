@@ -42,10 +42,8 @@ impl Inner {
         // An append that no segment can hold is refused, or is smaller than its bound.
         let size = cache.segment_size_max.min(append.size_max as u64);
         let last = Offset::new(cache.log_end.get().saturating_add(append.records as i64 - 1));
-        let (size_max, age_max) = (cache.segment_size_max, cache.age_max_ms);
-        let check = cache.active.roll_check(now_ms, size, append.max_timestamp, last, size_max, age_max);
 
-        let must_roll = self.must_roll(writer, &cache, &check.map_err(|error| self.wrap(error))?, now_ms);
+        let must_roll = self.must_roll(writer, &cache, now_ms, size, append.max_timestamp, last);
         writer.cache = Some(cache);
         must_roll
     }

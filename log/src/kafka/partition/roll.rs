@@ -134,10 +134,11 @@ impl Inner {
         let segments = self.segments();
         let sealed_size = active.size();
         let (sealed_base, truncations) = (active.base_offset(), active.truncations());
-        let segment = if segments.get(base).is_some() {
-            if active.base_offset() != base || active.size() > 0 {
-                return Err(Error::Roll { dir: self.dir.clone(), base, active: active.base_offset() });
-            }
+        if base < sealed_base || (base == sealed_base && sealed_size > 0) {
+            return Err(Error::Roll { dir: self.dir.clone(), base, active: sealed_base });
+        }
+
+        let segment = if base == sealed_base {
             // An empty segment can have a full index, so replace it (KAFKA-6388). Kafka opens both indexes to
             // log a warning, so create both files here too.
             active.open_indexes().map_err(|e| self.wrap(e))?;
@@ -153,8 +154,6 @@ impl Inner {
                 self.finish_or_fence(synced.and_then(|()| self.end_restart(base)))?;
             }
             replaced?
-        } else if base < active.base_offset() {
-            return Err(Error::Roll { dir: self.dir.clone(), base, active: active.base_offset() });
         } else {
             // Later checks see only the new segment.
             if let Err(error) = active.check_name() {

@@ -46,7 +46,7 @@ impl Inner {
         if batches.len() as u64 > size_max {
             return Err(self.set_too_large(batches.len(), size_max));
         }
-        if self.roll_is_due(writer, cache, seen, batches.len())? {
+        if self.must_roll(writer, cache, seen.now_ms, batches.len() as u64, seen.max_timestamp, last)? {
             // A compressed legacy batch has no first offset in its header. Use the lowest base that can index
             // it.
             let fallback = Offset::new(seen.last_offset.get().saturating_sub(i64::from(i32::MAX)));
@@ -70,7 +70,9 @@ impl Inner {
         self.locked(|writer, deferred| {
             let cache = self.take_append_cache(writer)?;
             let is_new_epoch = seen.leader_epoch != cache.epoch;
-            let rolls = self.roll_is_due(writer, &cache, &seen, batches.len())?;
+            let size = batches.len() as u64;
+            let rolls =
+                self.must_roll(writer, &cache, seen.now_ms, size, seen.max_timestamp, seen.last_offset)?;
             if is_new_epoch || rolls {
                 self.note_epochs(writer, deferred, batches)?;
             } else {
@@ -108,22 +110,5 @@ impl Inner {
             }
         }
         Ok(())
-    }
-
-    /// Returns whether the active segment must roll before appending `size` bytes.
-    #[inline(always)]
-    fn roll_is_due(
-        &self,
-        writer: &mut Writer,
-        cache: &AppendCache,
-        seen: &Analysis,
-        size: usize,
-    ) -> Result<bool> {
-        let (size_max, age_max) = (cache.segment_size_max, cache.age_max_ms);
-        let check = cache
-            .active
-            .roll_check(seen.now_ms, size as u64, seen.max_timestamp, seen.last_offset, size_max, age_max)
-            .map_err(|e| self.wrap(e))?;
-        self.must_roll(writer, cache, &check, seen.now_ms)
     }
 }
