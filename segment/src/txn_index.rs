@@ -115,21 +115,14 @@ impl Segment {
         self.may_have_aborted.load(Ordering::Relaxed)
     }
 
-    /// Records whether a segment that was just opened has a transaction index.
+    /// Records whether a segment that was just opened has a transaction index, and its number of `entries`. A query
+    /// then fails if it finds fewer.
     ///
-    /// Take the value from a listing of the folder. Without an index, [`collect_aborted`](Self::collect_aborted) needs no I/O.
+    /// Take the values from a listing of the folder. Without an index, [`collect_aborted`](Self::collect_aborted) needs no I/O.
     #[must_use]
     #[doc(hidden)]
-    pub fn with_txn_index(self, exists: bool) -> Segment {
+    pub fn with_txn_index(self, exists: bool, entries: u64) -> Segment {
         self.may_have_aborted.store(exists, Ordering::Relaxed);
-        self
-    }
-
-    /// Records that the transaction index of a segment that was just opened has `entries` entries. A query then fails if it
-    /// finds fewer.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn expecting_aborted(self, entries: u64) -> Segment {
         if entries > 0 {
             self.txn_index.file.write().entries = entries;
         }

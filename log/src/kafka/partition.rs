@@ -520,6 +520,12 @@ impl Inner {
         ))
     }
 
+    /// Opens the segment at `base`, whose `.log` file has `size` bytes. Does no I/O.
+    fn open_segment(&self, base: Offset, size: u64, config: SegmentConfig) -> Result<Segment> {
+        let segment = Segment::open(self.backend.clone(), &self.dir, base, config, self.clock.now_ms(), size);
+        segment.map_err(|e| self.wrap(e))
+    }
+
     /// Takes the result of creating a segment, which may have changed the folder even if it has failed.
     fn adopt_new_segment(&self, segment: kseg_segment::Result<Segment>) -> Result<Arc<Segment>> {
         // This precedes the publication of the segment, so a flush that sees the segment also sees the change.

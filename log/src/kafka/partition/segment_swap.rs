@@ -507,17 +507,9 @@ impl Inner {
                 let name = |suffix| self.dir.join(file_name(finished.base, kind, suffix));
                 names.rename(&name(Suffix::Swap), &name(Suffix::None))?;
             }
-            let segment = Segment::open(
-                self.backend.clone(),
-                &self.dir,
-                finished.base,
-                self.segment_config(),
-                self.clock.now_ms(),
-                finished.size,
-            );
+            let segment = self.open_segment(finished.base, finished.size, self.segment_config())?;
             let has_txn_index = finished.kinds.contains(&FileKind::TxnIndex);
-            let segment = segment.map_err(|e| self.wrap(e))?.with_txn_index(has_txn_index);
-            segments.push(Arc::new(segment.expecting_aborted(finished.aborted)));
+            segments.push(Arc::new(segment.with_txn_index(has_txn_index, finished.aborted)));
         }
         let is_synced = match names.sync_dir(&self.dir) {
             Err(error) if error.is_resource_limit() => false,

@@ -34,7 +34,7 @@ use std::sync::Arc;
 
 use kseg_format::Offset;
 use kseg_format::transaction_index::AbortedTransaction;
-use kseg_segment::{FileKind, Segment, Suffix, file_name, parse_file_name};
+use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
 
 use super::{Loading, SegmentFile};
 use crate::embedded::hooks;
@@ -56,7 +56,6 @@ impl Loading<'_> {
         for (name, parsed, size) in files {
             match parsed.kind {
                 FileKind::Log => {
-                    let now_ms = log.clock.now_ms();
                     let canonical = file_name(parsed.offset, FileKind::Log, Suffix::None);
                     if *name != canonical && files.iter().any(|(other, ..)| *other == canonical) {
                         // Two files have the same base offset. Use the one with the canonical name.
@@ -66,19 +65,10 @@ impl Loading<'_> {
                     if *name != canonical {
                         log.backend.names().rename(&self.path(name), &self.path(&canonical))?;
                     }
-                    let segment = Segment::open(
-                        log.backend.clone(),
-                        &log.dir,
-                        parsed.offset,
-                        config.clone(),
-                        now_ms,
-                        *size,
-                    );
+                    let segment = log.open_segment(parsed.offset, *size, config.clone())?;
                     let txn_index_size = txn_index_sizes.get(&parsed.offset);
                     let aborted = txn_index_size.map_or(0, |size| size / AbortedTransaction::LEN as u64);
-                    let segment = segment.map_err(|e| log.wrap(e))?;
-                    let segment = segment.with_txn_index(txn_index_size.is_some()).expecting_aborted(aborted);
-                    segments.push(Arc::new(segment));
+                    segments.push(Arc::new(segment.with_txn_index(txn_index_size.is_some(), aborted)));
                 }
                 FileKind::OffsetIndex | FileKind::TimeIndex | FileKind::TxnIndex
                     if !present.contains(&(parsed.offset, FileKind::Log)) =>
