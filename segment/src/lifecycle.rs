@@ -258,17 +258,13 @@ impl Segment {
         self.close_with(None)
     }
 
-    /// Works like [`close`](Self::close), but adds the changed indexes of an active segment to `unsynced` instead of syncing
-    /// them. The caller must sync those files before it records a clean shutdown.
+    /// Works like [`close`](Self::close), but adds the changed indexes of an active segment to `to_sync`, if it is given, instead of
+    /// syncing them. The caller must sync those files before it records a clean shutdown.
     ///
     /// # Errors
     /// The same as [`close`](Self::close).
     #[doc(hidden)]
-    pub fn close_unsynced(&self, unsynced: &mut Vec<PathBuf>) -> Result<()> {
-        self.close_with(Some(unsynced))
-    }
-
-    fn close_with(&self, to_sync: Option<&mut Vec<PathBuf>>) -> Result<()> {
+    pub fn close_with(&self, to_sync: Option<&mut Vec<PathBuf>>) -> Result<()> {
         if self.indexes().closed {
             return Ok(());
         }

@@ -80,7 +80,7 @@ impl Segment {
     /// Source: Kafka `LogSegment.recover`. Unlike Kafka, kseg saves the removed bytes and never truncates
     /// because of an I/O error.
     pub fn recover(&self, each: &mut dyn FnMut(u64, CheckedBatch<'_>)) -> Result<Recovered> {
-        let checked = self.check(Overflow::Refuse, each)?;
+        let checked = self.check(None, None, Overflow::Refuse, each)?;
         self.cut(checked)
     }
 
@@ -88,61 +88,31 @@ impl Segment {
     ///
     /// Calls `each` with every valid batch and its position. Rebuilds the offset and time indexes and clears
     /// the transaction index. The `.log` file is not modified: pass the result to [`cut`](Self::cut) to
-    /// truncate it.
+    /// truncate it. If it refuses a newer format, the transaction index keeps its entries.
+    ///
+    /// With a `point` that [`can_resume`](Self::can_resume) has accepted, it checks only the later batches, and keeps the index
+    /// entries before them.
+    ///
+    /// Pass `unsynced` after a crash or a failed sync, to make the batches at or above it durable first. A flush is not enough,
+    /// because the page cache can hold bytes that a failed sync never wrote. They are read back from the device, and written
+    /// again if they differ.
     ///
     /// # Errors
     /// [`Error::Io`] if a file cannot be read or written. With [`Overflow::Refuse`],
     /// [`Error::OffsetOverflow`] if a valid batch is too far above the base offset, in which case the segment
     /// may need to be split.
     #[doc(hidden)]
-    pub fn check(&self, overflow: Overflow, each: &mut dyn FnMut(u64, CheckedBatch<'_>)) -> Result<Checked> {
-        self.check_from(None, None, overflow, each)
-    }
-
-    /// Works like [`check`](Self::check), and first makes the batches at or above `unsynced` durable.
-    ///
-    /// Use this after a crash or a failed sync. A flush is not enough, because the page cache can hold bytes that a
-    /// failed sync never wrote. They are read back from the device, and written again if they differ.
-    ///
-    /// # Errors
-    /// See [`check`](Self::check).
-    #[doc(hidden)]
-    pub fn check_unsynced(
-        &self,
-        unsynced: Offset,
-        overflow: Overflow,
-        each: &mut dyn FnMut(u64, CheckedBatch<'_>),
-    ) -> Result<Checked> {
-        self.check_from(None, Some(unsynced), overflow, each)
-    }
-
-    /// Works like [`check_unsynced`](Self::check_unsynced) for the batches after `point`, which
-    /// [`can_resume`](Self::can_resume) must have accepted. Keeps the index entries before it.
-    ///
-    /// # Errors
-    /// See [`check`](Self::check).
-    #[doc(hidden)]
-    pub fn check_after(
-        &self,
-        point: &ResumePoint,
-        unsynced: Offset,
-        overflow: Overflow,
-        each: &mut dyn FnMut(u64, CheckedBatch<'_>),
-    ) -> Result<Checked> {
-        if point.base_offset() != self.base || point.size > self.size() {
-            return Err(self.refused("the resume point is outside the segment; check the whole segment"));
-        }
-        self.check_from(Some(point), Some(unsynced), overflow, each)
-    }
-
-    /// Checks the batches after `point`. If it refuses a newer format, the transaction index keeps its entries.
-    fn check_from(
+    pub fn check(
         &self,
         point: Option<&ResumePoint>,
         unsynced: Option<Offset>,
         overflow: Overflow,
         each: &mut dyn FnMut(u64, CheckedBatch<'_>),
     ) -> Result<Checked> {
+        if point.is_some_and(|point| point.base_offset() != self.base || point.size > self.size()) {
+            return Err(self.refused("the resume point is outside the segment; check the whole segment"));
+        }
+
         self.rules.has_appended.store(false, Ordering::Relaxed);
         let aborted = if point.is_none() { self.take_aborted()? } else { Vec::new() };
 

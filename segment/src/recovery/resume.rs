@@ -121,7 +121,7 @@ impl Segment {
         }))
     }
 
-    /// Returns whether the files agree with `point`, so that [`check_after`](Self::check_after) may start there.
+    /// Returns whether the files agree with `point`, so that [`check`](Self::check) may start there.
     ///
     /// `epoch` is the latest leader epoch that the caller knows. The point must not cover a later one.
     ///

@@ -48,10 +48,7 @@ fn check(segment: &Segment, point: Option<&ResumePoint>) -> Result<Found> {
         }
         next_offset = batch.header().next_offset();
     };
-    let checked = match point {
-        Some(point) => segment.check_after(point, base, Overflow::Cut, &mut each)?,
-        None => segment.check_unsynced(base, Overflow::Cut, &mut each)?,
-    };
+    let checked = segment.check(point, Some(base), Overflow::Cut, &mut each)?;
 
     Ok(Found { is_gap: gap.is_some(), checked: gap.unwrap_or(Checked { next_offset, ..checked }) })
 }

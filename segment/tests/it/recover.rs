@@ -182,7 +182,8 @@ fn largest_timestamp_lookup_returns_the_exact_record() {
 #[test]
 fn recovery_reports_no_damage_in_an_intact_file() {
     for log in [Vec::new(), ten()] {
-        let checked = with_log(memory(), &log, config(4096, 1024)).check(Overflow::Refuse, &mut |_, _| {});
+        let checked =
+            with_log(memory(), &log, config(4096, 1024)).check(None, None, Overflow::Refuse, &mut |_, _| {});
         let checked = checked.expect("a check");
         assert!(checked.damage.is_none() && checked.valid_bytes == log.len() as u64, "{checked:?}");
     }
@@ -193,7 +194,7 @@ fn distant_offset_is_corrupt_unless_the_next_batch_exceeds_it() {
     const FAR: i64 = 1 << 40;
     let damage = |offsets: &[i64]| {
         let segment = with_log(memory(), &log_of(offsets.iter().copied(), 100), config(4096, 1024));
-        let checked = segment.check(Overflow::Cut, &mut |_, _| {}).expect("a check");
+        let checked = segment.check(None, None, Overflow::Cut, &mut |_, _| {}).expect("a check");
         assert_eq!(checked.valid_bytes, 200);
         checked.damage.expect("damage")
     };
@@ -213,7 +214,7 @@ fn check_syncs_the_file_only_if_it_has_unsynced_batches() {
         let mut visited = 0;
         let checked = segment
             .expect("a segment")
-            .check_unsynced(Offset::new(unsynced), Overflow::Refuse, &mut |_, _| visited += 1)
+            .check(None, Some(Offset::new(unsynced)), Overflow::Refuse, &mut |_, _| visited += 1)
             .expect("a check");
         assert_eq!((checked.valid_bytes, visited), (1000, 10));
         metered.calls(Call::Flush, "log").calls > 0

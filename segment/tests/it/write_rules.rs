@@ -20,7 +20,7 @@ fn a_torn_tail_takes_no_append_and_a_stale_check_cuts_nothing() {
     let batch = sized(1, 1, 1000, 200);
     assert!(matches!(segment.append(Offset::new(1), batch.clone()), Err(Error::InvalidArgument { .. })));
 
-    let stale = segment.check(Overflow::Cut, &mut |_, _| {}).unwrap();
+    let stale = segment.check(None, None, Overflow::Cut, &mut |_, _| {}).unwrap();
     segment.recover(&mut |_, _| {}).unwrap();
     segment.activate().unwrap();
     append(&segment, 1, &batch);

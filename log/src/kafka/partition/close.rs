@@ -91,10 +91,7 @@ impl Log {
                 .and(self.inner.sync_indexes_between(self.inner.marks().indexed_end, Offset::new(i64::MAX)));
             first = first.and(self.inner.create_active_indexes());
             for segment in segments.as_slice() {
-                let closed = match &mut unsynced {
-                    Some(unsynced) => segment.close_unsynced(unsynced),
-                    None => segment.close(),
-                };
+                let closed = segment.close_with(unsynced.as_deref_mut());
                 first = first.and(closed.map_err(|e| self.inner.wrap(e)));
             }
             self.inner.remove_delayed();

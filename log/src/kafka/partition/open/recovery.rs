@@ -448,10 +448,12 @@ impl Loading<'_> {
                 }
             }
         };
-        let checked = match point {
-            Some(point) => segment.check_after(&point.segment, unsynced, Overflow::Cut, &mut each),
-            None => segment.check_unsynced(unsynced, Overflow::Cut, &mut each),
-        };
+        let checked = segment.check(
+            point.as_ref().map(|point| &point.segment),
+            Some(unsynced),
+            Overflow::Cut,
+            &mut each,
+        );
         // Damage that stays in place explains the gap after it.
         let after_gap =
             after_gap.filter(|_| !self.report.kept_damage.values().any(|kept| kept.end == last_batch.start));
