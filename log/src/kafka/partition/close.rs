@@ -65,9 +65,7 @@ impl Log {
             if self.inner.fence.is_set() {
                 // The files may not match the in-memory state. Write nothing and leave the repair to
                 // recovery.
-                for segment in self.inner.segments().as_slice() {
-                    segment.abandon();
-                }
+                self.inner.segments().abandon();
                 self.inner.release_folder();
                 let fenced = self.inner.fenced();
                 self.inner.settle_failed(&fenced);
@@ -207,9 +205,7 @@ impl Inner {
         }
         self.wait_for_file_tasks();
         writer.observer = None;
-        for segment in self.segments().as_slice() {
-            segment.abandon();
-        }
+        self.segments().abandon();
         self.buffering.close();
         self.settle_failed(&"the log was abandoned");
         self.release_folder();

@@ -106,7 +106,7 @@ impl Inner {
 
     /// Returns the log start offset `start`, unless the names of the segments durably imply it.
     pub(crate) fn log_start_to_store(&self, start: Offset) -> Option<Offset> {
-        let first = self.segments().as_slice().first()?.base_offset();
+        let first = self.segments().first_base()?;
         (start > first || self.has_unsynced_removal()).then_some(start)
     }
 

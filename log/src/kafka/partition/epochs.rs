@@ -136,7 +136,7 @@ impl Inner {
     fn saves_reserve(&self, start: Offset) -> bool {
         let has_other_evidence = || {
             self.has_unwritten_epoch.load(Ordering::Acquire)
-                || self.segments().as_slice().first().is_some_and(|first| first.base_offset() < start)
+                || self.segments().first_base().is_some_and(|first| first < start)
         };
         self.mode.has_reserve() && has_other_evidence() && self.has_less_space_than(TRIM_SPACE_MIN)
     }

@@ -168,7 +168,7 @@ impl Inner {
             return Ok(None);
         }
 
-        let first = self.segments().as_slice().first().map_or(base, |first| first.base_offset());
+        let first = self.segments().first_base().unwrap_or(base);
         let state = self.replay_producers(first, base..base, &mut ReplayWarnings::default())?;
         if state.is_empty() {
             return Ok(None);

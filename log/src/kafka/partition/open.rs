@@ -339,12 +339,7 @@ impl Log {
         let resumed_at = inner.load_segments(start, mode, observer, &mut report)?;
 
         // The start may come from the start file or from a checkpoint, as it does in a restored directory.
-        if inner
-            .segments()
-            .as_slice()
-            .first()
-            .is_some_and(|first| first.base_offset() < inner.marks().log_start)
-        {
+        if inner.segments().first_base().is_some_and(|first| first < inner.marks().log_start) {
             inner.locate_start_or_report();
         }
         if owner == Owner::Log && inner.log_end() == Offset::ZERO {
@@ -730,9 +725,7 @@ impl Inner {
             let doubts = std::mem::take(&mut loading.doubts);
             (report.doubts, report.more_doubts) = doubts.into_parts();
             if loaded.is_err() {
-                for segment in self.segments().as_slice() {
-                    segment.abandon();
-                }
+                self.segments().abandon();
             }
             loaded?;
             let segments = self.segments().refreshed();
@@ -884,7 +877,7 @@ impl Loading<'_> {
         if kind != DirKind::Deleted {
             self.check_aborted(log_end)?;
         }
-        let first = log.segments().as_slice().first().map_or(Offset::ZERO, |s| s.base_offset());
+        let first = log.segments().first_base().unwrap_or(Offset::ZERO);
         let log_start = self.log_start.max(first);
         if kind != DirKind::Deleted && log_end < self.recovery_point && !self.report.emptied {
             self.report.missing_up_to = Some(self.recovery_point);
@@ -975,10 +968,10 @@ impl Loading<'_> {
     ) -> Result<Option<Offset>> {
         let stored_start = self.log_start;
         if self.log.is_tiered()
-            && let Some(first) = self.log.segments().as_slice().first()
+            && let Some(first) = self.log.segments().first_base()
         {
             // Recovery empties a log that ends below its start, which would drop the epochs of the remote segments.
-            self.log_start = stored_start.min(first.base_offset());
+            self.log_start = stored_start.min(first);
         }
         let known_end = loop {
             while let Some(split) = self.split_one()? {

@@ -331,7 +331,7 @@ impl Inner {
         };
 
         // No replay can rebuild the snapshot of the first segment. The lock keeps a deletion from making it the first.
-        let is_first = self.segments().as_slice().first().is_some_and(|first| offset <= first.base_offset());
+        let is_first = self.segments().first_base().is_some_and(|first| offset <= first);
         let needs = self.needs.lock();
         if !is_first && needs.snapshot != Some(offset) {
             discard_unsaved(&*self.backend, &path, &error);

@@ -164,7 +164,7 @@ impl Recorder {
             return false;
         }
 
-        let kept_from = log.segments().as_slice().first().map_or(Offset::ZERO, |first| first.base_offset());
+        let kept_from = log.segments().first_base().unwrap_or(Offset::ZERO);
         state.note_no_producers(first, last, kept_from)
     }
 

@@ -127,6 +127,18 @@ impl Segments {
         &self.list
     }
 
+    /// Returns the base offset of the first segment.
+    pub(crate) fn first_base(&self) -> Option<Offset> {
+        self.bases.first().copied()
+    }
+
+    /// Closes the files of all segments without a sync.
+    pub(super) fn abandon(&self) {
+        for segment in &self.list {
+            segment.abandon();
+        }
+    }
+
     /// Returns the last segment.
     pub(crate) fn active(&self) -> Option<&Arc<Segment>> {
         self.list.last()
@@ -203,14 +215,9 @@ impl Segments {
 }
 
 impl FromIterator<Arc<Segment>> for Segments {
-    fn from_iter<I: IntoIterator<Item = Arc<Segment>>>(segments: I) -> Self {
-        Segments::from(Vec::from_iter(segments))
-    }
-}
-
-impl From<Vec<Arc<Segment>>> for Segments {
     /// Sorts the segments. If several have the same base offset, keeps the last.
-    fn from(mut list: Vec<Arc<Segment>>) -> Self {
+    fn from_iter<I: IntoIterator<Item = Arc<Segment>>>(segments: I) -> Self {
+        let mut list = Vec::from_iter(segments);
         list.sort_by_key(|segment| segment.base_offset());
         list.dedup_by(|later, kept| {
             let same = later.base_offset() == kept.base_offset();

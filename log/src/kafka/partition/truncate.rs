@@ -339,7 +339,7 @@ impl Inner {
     ) -> Result<()> {
         let high_watermark = self.marks().high_watermark.offset;
         let segments = self.segments();
-        let first = segments.as_slice().first().map(|s| s.base_offset());
+        let first = segments.first_base();
         if first.is_none_or(|base| base > offset) {
             return self.truncate_fully(writer, deferred, offset, None);
         }

@@ -95,7 +95,7 @@ impl Inner {
     /// Returns the offset of the producer's first data batch from `start` on, and whether compaction has worked before them.
     fn first_batch_of(&self, id: ProducerId, start: Offset) -> kseg_segment::Result<(Option<Offset>, bool)> {
         let segments = self.segments();
-        let mut expected = segments.as_slice().first().map_or(start, |first| first.base_offset().max(start));
+        let mut expected = segments.first_base().map_or(start, |first| first.max(start));
         let (mut first, mut is_compacted) = (None, false);
 
         if let Some((base, batch)) = segments.batch_at(expected)? {

@@ -135,7 +135,7 @@ impl Loading<'_> {
         }
 
         let segments = log.segments();
-        let first = segments.as_slice().first().map_or(self.log_start, |first| first.base_offset());
+        let first = segments.first_base().unwrap_or(self.log_start);
         self.complete_from = Some(first);
         if self.is_contiguous && self.clean {
             return Ok(());

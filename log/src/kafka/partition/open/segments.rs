@@ -256,9 +256,7 @@ impl Loading<'_> {
     /// the swap crash-safe. It is deleted afterwards if it is empty.
     pub(super) fn finish_split(&mut self, base: Offset, deferred: &mut Deferred) -> Result<()> {
         self.report.split.push(base);
-        for segment in self.log.segments().as_slice() {
-            segment.abandon();
-        }
+        self.log.segments().abandon();
         let files = self.folder().finish_replacements()?;
         self.open_segments(&files)?;
         let segments = self.log.segments();

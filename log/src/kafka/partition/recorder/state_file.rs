@@ -246,7 +246,7 @@ impl StateFile {
         let segments = log.segments();
         self.store_progress_with(log, |stored| {
             // This tells the first segment from an earlier one that a copy of the log leaves in place.
-            let first = segments.as_slice().first().map(|first| first.base_offset());
+            let first = segments.first_base();
             stored.complete_from = stored.complete_from.map(|from| from.max(first.unwrap_or(from)));
             stored.closed_at = segments.active().map(|last| (last.base_offset(), last.size()));
         })
