@@ -78,9 +78,7 @@ impl Log {
     /// Removes the batches that have records from `offset` on.
     pub(crate) fn truncate_batches(&self, offset: Offset) -> Result<Truncation> {
         if offset < Offset::ZERO {
-            return Err(Error::InvalidArgument {
-                what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
-            });
+            return Err(negative_offset(offset));
         }
         self.inner.with_lowered_checkpoints(offset, || {
             self.inner.locked_with_sealed(|writer, deferred| {
@@ -129,21 +127,22 @@ impl Log {
     /// Source: Kafka `UnifiedLog.truncateFullyAndStartAt`.
     pub fn truncate_fully_and_start_at(&self, offset: Offset, log_start: Option<Offset>) -> Result<()> {
         if offset < Offset::ZERO || log_start.is_some_and(|s| s < Offset::ZERO) {
-            return Err(Error::InvalidArgument {
-                what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
-            });
+            return Err(negative_offset(offset));
         }
         self.inner.with_lowered_checkpoints(offset, || {
             self.inner.locked_with_sealed(|writer, deferred| {
                 self.inner.check_changeable(writer)?;
                 self.inner.check_not_tiered()?;
-                self.inner.check_descriptors()?;
-                self.inner.settle_swap()?;
                 let truncate = || self.inner.truncate_fully(writer, deferred, offset, log_start);
                 self.inner.run_truncation(Offset::ZERO, truncate)
             })
         })
     }
+}
+
+fn negative_offset(offset: Offset) -> Error {
+    let what = format!("cannot truncate to offset {offset}: offsets must not be negative");
+    Error::InvalidArgument { what }
 }
 
 impl Inner {
@@ -207,8 +206,6 @@ impl Inner {
             return Ok(Truncation::InsideBatch);
         }
 
-        self.check_descriptors()?;
-        self.settle_swap()?;
         let truncate = || self.truncate_to(writer, deferred, offset);
         self.run_truncation(offset, truncate).map(Truncation::Done)
     }
@@ -245,6 +242,8 @@ impl Inner {
 
     /// Runs `truncate`, which removes the records from `offset` on, and keeps the record of the log true.
     fn run_truncation<T>(&self, offset: Offset, truncate: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.check_descriptors()?;
+        self.settle_swap()?;
         self.finish_or_fence(self.recorder.around_truncation(self, offset, truncate))
     }
 
@@ -322,8 +321,6 @@ impl Inner {
                     return Ok(());
                 }
 
-                self.check_descriptors()?;
-                self.settle_swap()?;
                 let remove = || self.remove_from(writer, deferred, end);
                 self.run_truncation(end, remove)
             })
@@ -339,13 +336,12 @@ impl Inner {
     ) -> Result<()> {
         let high_watermark = self.marks().high_watermark.offset;
         let segments = self.segments();
-        let first = segments.first_base();
-        if first.is_none_or(|base| base > offset) {
+        let Some(kept) = segments.floor_index(offset) else {
             return self.truncate_fully(writer, deferred, offset, None);
-        }
-        let gone: Vec<_> = segments.as_slice().iter().filter(|s| s.base_offset() > offset).cloned().collect();
+        };
+        let gone = segments.above(offset).to_vec();
         let bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
-        let kept_base = segments.as_slice()[segments.as_slice().len() - gone.len() - 1].base_offset();
+        let kept_base = segments.as_slice()[kept].base_offset();
         let has_aborts = segments.with_aborts_from(kept_base).next().is_some();
         // The producer of a removed marker may have expired, and its transaction is open again.
         let replay = if has_aborts { Replay::Always } else { Replay::IfProducers };
