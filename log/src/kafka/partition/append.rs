@@ -543,7 +543,6 @@ impl Inner {
         while !batches.is_empty() {
             let near = batches.split_to(self.len_for_one_segment(&batches)?);
             let Some(part) = self.check_batches(&near, origin, leader_epoch)? else { break };
-            let part = Analysis { durable: seen.durable, ..part };
             let origin = (origin, TransactionRequest::default());
             appended = self.complete_append(writer, deferred, near, &part, origin, cache)?;
             cache = self.take_append_cache(writer)?;

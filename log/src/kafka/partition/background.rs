@@ -252,11 +252,10 @@ impl Inner {
         self: &Arc<Self>,
         deferred: &mut Deferred,
         task: &'static str,
-        delay_ms: u64,
         work: impl FnOnce(&Inner) -> Result<()> + Send + 'static,
     ) {
         let log = Arc::downgrade(self);
-        deferred.push(task, delay_ms, move || {
+        deferred.push(task, 0, move || {
             let Some(log) = log.upgrade() else { return };
             let _not_closed_meanwhile = log.file_tasks.read();
             if !log.closed.load(Ordering::Acquire) {

@@ -344,7 +344,7 @@ impl Inner {
 
     /// Writes the epoch checkpoint in the background. Until then, the file may have stale epochs outside the log.
     pub(crate) fn write_epochs_later(self: &Arc<Self>, deferred: &mut Deferred) {
-        self.defer_file_task(deferred, "leader-epoch-cache-flush", 0, |log| {
+        self.defer_file_task(deferred, "leader-epoch-cache-flush", |log| {
             match log.write_epochs() {
                 // The directory has been deleted.
                 Err(Error::Io(error)) if error.verdict() == Verdict::Absent => Ok(()),

@@ -6,10 +6,11 @@ use kseg_format::Offset;
 use tracing::{info, warn};
 
 use crate::embedded::hooks;
-use crate::error::{Error, Result};
+#[cfg(doc)]
+use crate::error::Error;
+use crate::error::Result;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::background::Deferred;
-use crate::kafka::partition::marks::Mark;
 use crate::kafka::partition::marks::Marks;
 use crate::kafka::partition::observer::Observer;
 use crate::kafka::partition::{Inner, Log, Writer};
@@ -184,18 +185,13 @@ impl Inner {
         {
             let mut marks = self.marks.write();
             if offset > marks.high_watermark.offset {
-                let (dir, log_start, log_end) =
-                    (self.dir.clone(), marks.log_start, marks.high_watermark.offset);
-                return Err(Error::OffsetOutOfRange { dir, offset, log_start, log_end });
+                return Err(self.out_of_range(offset, marks.log_start, marks.high_watermark.offset));
             }
             if offset <= marks.log_start {
                 return Ok(false);
             }
             not_tiered?;
             marks.log_start = offset;
-            if marks.high_watermark.offset < offset {
-                marks.high_watermark = Mark::at(offset);
-            }
             marks.recovery_point = marks.recovery_point.max(offset);
         }
         info!(dir = %self.dir.display(), offset = offset.get(), "log start offset raised");

@@ -172,7 +172,7 @@ impl Recorder {
     pub(super) fn rolled(&self, log: &Arc<Inner>, deferred: &mut Deferred) {
         // Evidence has recorded that flush like any other.
         if self.has_state() && !self.has_own_evidence() {
-            log.defer_file_task(deferred, "checkpoint", 0, |log| {
+            log.defer_file_task(deferred, "checkpoint", |log| {
                 log.recorder.state.as_ref().map_or(Ok(()), |state| state.store_progress(log))
             });
         }
