@@ -451,9 +451,7 @@ impl Inner {
     pub(crate) fn check_writable(&self) -> Result<()> {
         // Both flags are set under the writer lock, which the caller holds, or by a concurrent flush, whose
         // failure an earlier append need not see. Acquire is needed only for callers without the lock.
-        if self.closed.load(Ordering::Acquire) {
-            return Err(self.closed_error());
-        }
+        self.check_open()?;
         if self.fence.is_set() {
             return Err(self.fenced());
         }

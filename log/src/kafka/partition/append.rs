@@ -371,25 +371,18 @@ impl Log {
     ///
     /// Source: Kafka `UnifiedLog.appendAsFollower`.
     pub fn append_as_follower(&self, batches: Bytes, leader_epoch: LeaderEpoch) -> Result<AppendInfo> {
-        self.append_copy(batches, leader_epoch).inspect_err(|_| self.undo_failed_append())
+        self.append_copy(batches, leader_epoch)
+            .inspect_err(|_| self.inner.background_errors.note("undo-roll", self.inner.undo_roll_after_gap()))
     }
 
     /// Like [`append_as_follower`](Log::append_as_follower), but keeps the roll of a failed append, so that the caller may hold
     /// the locks of a truncation.
     pub(crate) fn append_copy(&self, batches: Bytes, leader_epoch: LeaderEpoch) -> Result<AppendInfo> {
         let size = batches.len();
-        let info = self.follow(batches, leader_epoch).and_then(Appended::finish);
+        let appended = hooks::write_tail(&self.inner).and_then(|()| self.inner.follow(batches, leader_epoch));
+        let info = appended.and_then(Appended::finish);
         self.inner.meter(size, &info);
         info
-    }
-
-    fn follow(&self, batches: Bytes, leader_epoch: LeaderEpoch) -> Result<Appended> {
-        hooks::write_tail(&self.inner)?;
-        self.inner.follow(batches, leader_epoch)
-    }
-
-    fn undo_failed_append(&self) {
-        self.inner.background_errors.note("undo-roll", self.inner.undo_roll_after_gap());
     }
 }
 

@@ -71,7 +71,8 @@ impl Inner {
             }
 
             // Another process can have another standalone log of this directory, so the temporary name is the log's own.
-            let temporary = file.path().with_extension(format!("{:08x}.tmp", self.name_checksum()));
+            let checksum = crc32c::crc32c(self.partition.to_string().as_bytes());
+            let temporary = file.path().with_extension(format!("{checksum:08x}.tmp"));
             names.write(&temporary, &print_offsets(entries), true)?;
             names.rename(&temporary, file.path())?;
             Ok(names.sync_dir(parent)?)
@@ -87,10 +88,6 @@ impl Inner {
             self.change_parent_checkpoint(name, |stored| stored.min(Some(end)))?;
         }
         Ok(())
-    }
-
-    fn name_checksum(&self) -> u32 {
-        crc32c::crc32c(self.partition.to_string().as_bytes())
     }
 
     /// Lowers the entry of a compacted log after a truncation of sealed segments. kseg's own cleaner is safe without that.

@@ -251,10 +251,6 @@ impl ProducerEntry {
         self.last_timestamp = batch.timestamp;
     }
 
-    pub(crate) fn open_transaction(&mut self, start: Offset) {
-        self.transaction_start = Some(start);
-    }
-
     pub(crate) fn set_transaction_start(&mut self, start: Option<Offset>) {
         self.transaction_start = start;
     }

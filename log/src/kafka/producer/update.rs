@@ -263,7 +263,7 @@ impl WorkingCopy {
     ) -> Result<(), ProducerStateError> {
         let epoch = ProducerEpoch::to_raw(header.producer_epoch());
         if origin != Origin::Replication {
-            self.check_epoch(epoch, start.offset)?;
+            check_epoch(&self.entry, epoch, start.offset)?;
         }
         if origin == Origin::Client {
             self.check_sequence(epoch, Sequence::to_raw(header.base_sequence()), start.offset)?;
@@ -285,7 +285,7 @@ impl WorkingCopy {
                 transaction_start,
             }),
             (None, true) => {
-                self.entry.open_transaction(start.offset);
+                self.entry.set_transaction_start(Some(start.offset));
                 self.started.push(start);
                 Ok(())
             }
@@ -347,10 +347,6 @@ impl WorkingCopy {
             });
         }
         Ok(())
-    }
-
-    fn check_epoch(&self, epoch: i16, offset: Offset) -> Result<(), ProducerStateError> {
-        check_epoch(&self.entry, epoch, offset)
     }
 
     fn check_sequence(&self, epoch: i16, first: i32, offset: Offset) -> Result<(), ProducerStateError> {
