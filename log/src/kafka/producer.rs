@@ -129,8 +129,7 @@ impl ProducerState {
     /// For each transaction in turn, call [`ProducerState::last_stable_offset`] and then
     /// [`ProducerState::complete`].
     pub(crate) fn commit(&mut self, update: ProducerUpdate) -> Vec<CompletedTransaction> {
-        let (copies, completed) = update.into_parts();
-        for copy in copies {
+        for copy in update.copies {
             self.empty_since = None;
             if copy.settles_verification && !self.verifications.is_empty() {
                 self.verifications.remove(&copy.entry.id());
@@ -145,7 +144,7 @@ impl ProducerState {
                 }
             }
         }
-        completed
+        update.completed
     }
 
     /// Returns the last stable offset to store in the transaction index for `completed`.

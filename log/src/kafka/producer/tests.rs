@@ -341,8 +341,9 @@ fn one_append_can_complete_several_transactions() {
     let _ = update.append_batch(&state, &in_transaction(1, 0, 1, 4).header(), None, None).unwrap();
     assert_eq!(end(&state, &mut update, 5, ABORT), ended(4, 5, ABORT));
     let _ = update.append_batch(&state, &in_transaction(1, 0, 2, 6).header(), None, None).unwrap();
-    assert_eq!(update.started_transactions().map(|start| start.offset.get()).collect::<Vec<_>>(), [4, 6]);
-    assert_eq!(update.completed_transactions().len(), 2);
+    let started = update.copies.iter().flat_map(|copy| &copy.started);
+    assert_eq!(started.map(|start| start.offset.get()).collect::<Vec<_>>(), [4, 6]);
+    assert_eq!(update.completed.len(), 2);
     for completed in state.commit(update) {
         state.complete(&completed).unwrap();
     }
@@ -595,7 +596,7 @@ fn working_copy_tracks_the_batches_of_one_append() {
     let _ = update.append_batch(&state, &five(1, 16).header(), None, None).unwrap();
     let _ = update.append_batch(&state, &five(6, 26).header(), None, None).unwrap();
     let shape = |update: &ProducerUpdate| {
-        let entry = update.working_copies().next().unwrap();
+        let entry = &update.copies[0].entry;
         (
             raw(entry.first_sequence()),
             raw(entry.last_sequence()),
@@ -605,11 +606,11 @@ fn working_copy_tracks_the_batches_of_one_append() {
         )
     };
     assert_eq!(shape(&update), (1, 10, Some(16), Some(30), Some(16)));
-    assert_eq!(update.started_transactions().count(), 1);
+    assert_eq!(update.copies.iter().flat_map(|copy| &copy.started).count(), 1);
     let _ =
         update.append_batch(&state, &control(1, 0, 40).header(), Some(&marker(COMMIT, 0, 40)), None).unwrap();
     assert_eq!(shape(&update), (1, 10, Some(16), Some(30), None));
-    let completed = update.completed_transactions()[0];
+    let completed = update.completed[0];
     assert_eq!(
         (completed.first_offset.get(), completed.last_offset.get(), completed.aborted),
         (16, 40, false)
@@ -645,7 +646,7 @@ fn batches_without_a_producer_are_ignored() {
         let mut update = ProducerUpdate::new(CLIENT, None);
         let effect = update.append_batch(&state, &data(id, 0, 0, 0).header(), None, None);
         assert_eq!(effect, Ok(BatchEffect::Nothing));
-        assert!(update.is_empty());
+        assert!(update.copies.is_empty());
     }
 }
 
@@ -671,7 +672,7 @@ fn an_append_of_many_producers_keeps_them_apart() {
             let _ = update.append_batch(&state, &batch.header(), None, None).unwrap();
         }
     }
-    assert_eq!(update.working_copies().count(), 50);
+    assert_eq!(update.copies.len(), 50);
     state.commit(update);
     assert_eq!(state.producers().len(), 50);
     for id in 0..50 {

@@ -89,9 +89,11 @@ pub(crate) struct ProducerUpdate {
     version: Option<TransactionVersion>,
     /// `Some` if verification is required. Contains the guard supplied with the append.
     verified: Option<Option<VerificationGuard>>,
-    copies: Vec<WorkingCopy>,
+    /// The staged state of each affected producer. The entries list only the batches of this append.
+    pub(super) copies: Vec<WorkingCopy>,
     by_id: HashMap<ProducerId, usize, IdHasher>,
-    completed: Vec<CompletedTransaction>,
+    /// The transactions ended by this append, in marker order.
+    pub(super) completed: Vec<CompletedTransaction>,
 }
 
 #[derive(Debug)]
@@ -185,34 +187,6 @@ impl ProducerUpdate {
         let completed = copy.append_marker(epoch, offset, marker, origin, version)?;
         self.completed.extend(completed);
         Ok(BatchEffect::Marker(completed))
-    }
-
-    /// Returns `true` if the update affects no producer.
-    #[cfg(test)]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.copies.is_empty()
-    }
-
-    /// Returns the staged state of each affected producer. The entries list only the batches of this append.
-    #[cfg(test)]
-    pub(crate) fn working_copies(&self) -> impl Iterator<Item = &ProducerEntry> {
-        self.copies.iter().map(|copy| &copy.entry)
-    }
-
-    /// Returns the transactions started by this append, grouped by producer and then in offset order.
-    #[cfg(test)]
-    pub(crate) fn started_transactions(&self) -> impl Iterator<Item = &TransactionStart> {
-        self.copies.iter().flat_map(|copy| &copy.started)
-    }
-
-    /// Returns the transactions ended by this append, in marker order.
-    #[cfg(test)]
-    pub(crate) fn completed_transactions(&self) -> &[CompletedTransaction] {
-        &self.completed
-    }
-
-    pub(super) fn into_parts(self) -> (Vec<WorkingCopy>, Vec<CompletedTransaction>) {
-        (self.copies, self.completed)
     }
 
     fn copy_of(&mut self, id: ProducerId, create: impl FnOnce() -> WorkingCopy) -> &mut WorkingCopy {
