@@ -383,8 +383,6 @@ impl Inner {
 
 #[cfg(test)]
 mod tests {
-    use kseg_format::{BatchOptions, LeaderEpoch, Origin, RecordBatchBuilder};
-
     use super::*;
     use crate::kafka::partition::open::OpenOptions;
 
@@ -397,11 +395,7 @@ mod tests {
             if n == 2 || n == 4 {
                 log.roll(None).expect("a roll");
             }
-            let mut batch = RecordBatchBuilder::new(BatchOptions::default());
-            batch.append(None, None, Some(b"v"), &[]).expect("a record");
-            let mut bytes = bytes::BytesMut::new();
-            batch.finish(&mut bytes).expect("a batch");
-            log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client).expect("an append");
+            log.append_record(None, Some(b"v")).expect("an append");
         }
         let segment = log.inner.segments().get(Offset::new(2)).expect("a segment").clone();
         let first = Some(LogPosition { segment: Offset::ZERO, position: 0 });

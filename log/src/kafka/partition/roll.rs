@@ -285,8 +285,6 @@ impl Inner {
 
 #[cfg(test)]
 mod tests {
-    use kseg_format::{BatchOptions, LeaderEpoch, Origin, RecordBatchBuilder};
-
     use super::*;
     use crate::kafka::partition::open::OpenOptions;
 
@@ -295,11 +293,7 @@ mod tests {
         let backend = kseg_io_backends::open("memory").expect("memory is always there");
         let log =
             Log::open_replica(std::path::Path::new("/data/t-0"), OpenOptions::new(backend)).expect("a log");
-        let mut batch = RecordBatchBuilder::new(BatchOptions::default());
-        batch.append(None, None, Some(b"v"), &[]).expect("a record");
-        let mut bytes = bytes::BytesMut::new();
-        batch.finish(&mut bytes).expect("a batch");
-        log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client).expect("an append");
+        log.append_record(None, Some(b"v")).expect("an append");
         // Force a state that the API cannot produce: data beyond the log end offset.
         log.inner.marks.write().log_end.offset = Offset::ZERO;
         let refused = log.roll(None).expect_err("the base is taken");

@@ -71,6 +71,15 @@ impl ProducerState {
         ProducerState::new(DAY_MS)
     }
 
+    /// Returns the state after an append of each of `batches`.
+    pub(super) fn after(origin: Origin, batches: &[TestBatch]) -> ProducerState {
+        let mut state = ProducerState::for_tests();
+        for &batch in batches {
+            state.append(origin, batch).unwrap();
+        }
+        state
+    }
+
     /// Returns the effect of appending `batch`, without committing it.
     fn check(&self, origin: Origin, batch: TestBatch) -> Result<BatchEffect, ProducerStateError> {
         ProducerUpdate::new(origin, V0).append_batch(self, &batch.header(), None, None)
@@ -148,9 +157,7 @@ fn name(result: Result<BatchEffect, ProducerStateError>) -> &'static str {
 
 #[test]
 fn client_sequences_and_epochs_are_validated() {
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, data(1, 0, 0, 0)).unwrap();
-    state.append(CLIENT, data(1, 0, 1, 1)).unwrap();
+    let mut state = ProducerState::after(CLIENT, &[data(1, 0, 0, 0), data(1, 0, 1, 1)]);
     // A batch that only overlaps a cached batch is not a duplicate.
     assert_eq!(
         name(state.check(CLIENT, TestBatch { records: 2, ..data(1, 0, 1, 2) })),
@@ -175,14 +182,12 @@ fn producer_known_only_by_a_marker_starts_at_zero() {
 
 #[test]
 fn sequences_wrap_around() {
-    let mut state = ProducerState::for_tests();
-    state.append(REPLICATION, data(1, 0, i32::MAX, 0)).unwrap();
+    let mut state = ProducerState::after(REPLICATION, &[data(1, 0, i32::MAX, 0)]);
     assert_eq!(name(state.check(CLIENT, data(1, 0, 1, 1))), "OutOfOrderSequenceException");
     state.append(CLIENT, data(1, 0, 0, 1)).unwrap();
     let entry = state.entry(1);
     assert_eq!((raw(entry.first_sequence()), raw(entry.last_sequence())), (i32::MAX, 0));
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, TestBatch { records: 21, ..data(1, 0, i32::MAX - 10, 0) }).unwrap();
+    let state = ProducerState::after(CLIENT, &[TestBatch { records: 21, ..data(1, 0, i32::MAX - 10, 0) }]);
     let entry = state.entry(1);
     assert_eq!((raw(entry.first_sequence()), raw(entry.last_sequence())), (i32::MAX - 10, 9));
     assert_eq!(entry.batches()[0].first_sequence(), Some(Sequence::new(i32::MAX - 10)));
@@ -190,11 +195,9 @@ fn sequences_wrap_around() {
 
 #[test]
 fn replication_skips_sequence_validation() {
-    let mut state = ProducerState::for_tests();
-    state.append(REPLICATION, data(1, 0, 16, 0)).unwrap();
+    let state = ProducerState::after(REPLICATION, &[data(1, 0, 16, 0)]);
     assert_eq!(raw(state.entry(1).last_sequence()), 16);
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, data(1, 0, 0, 0)).unwrap();
+    let mut state = ProducerState::after(CLIENT, &[data(1, 0, 0, 0)]);
     assert_eq!(name(state.check(CLIENT, data(1, 0, 3, 1))), "OutOfOrderSequenceException");
     state.append(REPLICATION, data(1, 0, 3, 1)).unwrap();
     assert_eq!(raw(state.entry(1).last_sequence()), 3);
@@ -202,8 +205,7 @@ fn replication_skips_sequence_validation() {
 
 #[test]
 fn marker_with_a_higher_epoch_clears_batches() {
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, data(1, 0, 0, 0)).unwrap();
+    let mut state = ProducerState::after(CLIENT, &[data(1, 0, 0, 0)]);
     state.end(1, 1, ABORT, 1);
     let entry = state.entry(1);
     assert!(entry.batches().is_empty());
@@ -217,8 +219,7 @@ fn marker_with_a_higher_epoch_clears_batches() {
 
 #[test]
 fn marker_with_the_same_epoch_keeps_batches() {
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, in_transaction(1, 0, 0, 0)).unwrap();
+    let mut state = ProducerState::after(CLIENT, &[in_transaction(1, 0, 0, 0)]);
     assert_eq!(state.end(1, 0, COMMIT, 1), Some((0, 2)));
     let entry = state.entry(1);
     assert_eq!((entry.batches().len(), entry.transaction_start()), (1, None));
@@ -228,8 +229,7 @@ fn marker_with_the_same_epoch_keeps_batches() {
 
 #[test]
 fn plain_batch_inside_a_transaction_is_rejected() {
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, in_transaction(1, 0, 0, 0)).unwrap();
+    let state = ProducerState::after(CLIENT, &[in_transaction(1, 0, 0, 0)]);
     for origin in [CLIENT, COORDINATOR, REPLICATION, Origin::RaftLeader] {
         assert_eq!(name(state.check(origin, data(1, 0, 1, 1))), "InvalidTxnStateException");
     }
@@ -263,18 +263,16 @@ fn epoch_error_distinguishes_equal_from_lower() {
 
 #[test]
 fn coordinator_batches_have_no_sequence() {
-    let mut state = ProducerState::for_tests();
-    state.append(COORDINATOR, in_transaction(1, 0, -1, 0)).unwrap();
-    state.append(COORDINATOR, in_transaction(1, 0, -1, 1)).unwrap();
+    let state =
+        ProducerState::after(COORDINATOR, &[in_transaction(1, 0, -1, 0), in_transaction(1, 0, -1, 1)]);
     let entry = state.entry(1);
     assert_eq!((entry.batches().len(), entry.last_sequence(), entry.first_sequence()), (2, None, None));
 }
 
 #[test]
 fn first_unstable_offset_follows_markers_and_watermark() {
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, in_transaction(1, 0, 0, 99)).unwrap();
-    state.append(CLIENT, in_transaction(2, 0, 0, 105)).unwrap();
+    let mut state =
+        ProducerState::after(CLIENT, &[in_transaction(1, 0, 0, 99), in_transaction(2, 0, 0, 105)]);
     assert_eq!((state.undecided(), state.unstable()), (Some(99), Some(99)));
     state.end(1, 0, COMMIT, 109);
     assert_eq!((state.undecided(), state.unstable()), (Some(105), Some(99)));
@@ -321,8 +319,7 @@ fn a_transaction_is_unstable_until_its_own_marker_is_replicated() {
 
 #[test]
 fn one_append_can_complete_several_transactions() {
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, in_transaction(1, 0, 0, 0)).unwrap();
+    let mut state = ProducerState::after(CLIENT, &[in_transaction(1, 0, 0, 0)]);
     let mut update = ProducerUpdate::new(REPLICATION, None);
     let end = |state: &ProducerState, update: &mut ProducerUpdate, offset, aborted| {
         update.append_batch(state, &control(1, 0, offset).header(), Some(&marker(aborted, 0, offset)), None)
@@ -353,8 +350,7 @@ fn one_append_can_complete_several_transactions() {
 
 #[test]
 fn dropped_update_leaves_the_state_unchanged() {
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, data(1, 0, 0, 0)).unwrap();
+    let state = ProducerState::after(CLIENT, &[data(1, 0, 0, 0)]);
     let before = state.entry(1).clone();
     let mut update = ProducerUpdate::new(CLIENT, None);
     let _ = update.append_batch(&state, &in_transaction(1, 1, 0, 1).header(), None, None).unwrap();
@@ -367,10 +363,8 @@ fn dropped_update_leaves_the_state_unchanged() {
 
 #[test]
 fn idle_producers_expire() {
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, data(1, 0, 0, 0)).unwrap();
-    state.append(CLIENT, in_transaction(2, 0, 0, 1)).unwrap();
-    state.append(CLIENT, data(3, 0, 0, DAY_MS)).unwrap();
+    let mut state =
+        ProducerState::after(CLIENT, &[data(1, 0, 0, 0), in_transaction(2, 0, 0, 1), data(3, 0, 0, DAY_MS)]);
     assert_eq!(state.expire(DAY_MS), 0);
     assert_eq!(state.expire(DAY_MS + 1), 1);
     assert!(state.producer(ProducerId::new(1)).is_none());
@@ -413,8 +407,7 @@ fn empty_control_batch_creates_a_blank_entry() {
 
 #[test]
 fn empty_control_batch_does_not_end_a_transaction() {
-    let mut state = ProducerState::for_tests();
-    state.append(REPLICATION, control(23423, 7, 0)).unwrap();
+    let mut state = ProducerState::after(REPLICATION, &[control(23423, 7, 0)]);
     state.append(CLIENT, in_transaction(1, 0, 0, 1)).unwrap();
     state.append(REPLICATION, control(1, 0, 2)).unwrap();
     assert_eq!(state.unstable(), Some(1));
@@ -442,16 +435,13 @@ fn only_exact_recent_batches_are_duplicates() {
 
 #[test]
 fn replicated_duplicates_are_appended() {
-    let mut state = ProducerState::for_tests();
-    state.append(REPLICATION, data(1, 0, 0, 0)).unwrap();
-    state.append(REPLICATION, data(1, 0, 0, 1)).unwrap();
+    let state = ProducerState::after(REPLICATION, &[data(1, 0, 0, 0), data(1, 0, 0, 1)]);
     assert_eq!(state.entry(1).batches().len(), 2);
 }
 
 #[test]
 fn older_epochs_are_rejected_except_from_replication() {
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, data(1, 3, 0, 0)).unwrap();
+    let mut state = ProducerState::after(CLIENT, &[data(1, 3, 0, 0)]);
     for origin in [CLIENT, COORDINATOR, Origin::RaftLeader] {
         assert_eq!(name(state.check(origin, data(1, 2, 1, 1))), "InvalidProducerEpochException");
     }
@@ -462,8 +452,7 @@ fn older_epochs_are_rejected_except_from_replication() {
 
 #[test]
 fn v2_marker_must_bump_the_epoch() {
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, in_transaction(1, 3, 0, 0)).unwrap();
+    let mut state = ProducerState::after(CLIENT, &[in_transaction(1, 3, 0, 0)]);
     let mut end = |epoch, offset| state.end_as(COORDINATOR, V2, (1, epoch), (COMMIT, 0), offset);
     let fenced = Err("InvalidProducerEpochException");
     assert_eq!(end(2, 1), fenced);
@@ -476,8 +465,7 @@ fn v2_marker_must_bump_the_epoch() {
 #[test]
 fn marker_before_v2_may_keep_the_epoch() {
     for version in [TransactionVersion::V0, TransactionVersion::V1] {
-        let mut state = ProducerState::for_tests();
-        state.append(CLIENT, in_transaction(1, 3, 0, 0)).unwrap();
+        let mut state = ProducerState::after(CLIENT, &[in_transaction(1, 3, 0, 0)]);
         let mut end = |epoch| state.end_as(COORDINATOR, Some(version), (1, epoch), (COMMIT, 0), 1);
         assert_eq!(end(2), Err("InvalidProducerEpochException"));
         assert_eq!(end(3), Ok(Some((0, 2))));
@@ -486,16 +474,14 @@ fn marker_before_v2_may_keep_the_epoch() {
 
 #[test]
 fn v2_marker_may_repeat_the_largest_epoch() {
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, in_transaction(1, i16::MAX, 0, 0)).unwrap();
+    let mut state = ProducerState::after(CLIENT, &[in_transaction(1, i16::MAX, 0, 0)]);
     let end = state.end_as(COORDINATOR, V2, (1, i16::MAX), (COMMIT, 0), 1);
     assert_eq!(end, Ok(Some((0, 2))));
 }
 
 #[test]
 fn only_replicated_markers_may_omit_the_version() {
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, in_transaction(1, 3, 0, 0)).unwrap();
+    let mut state = ProducerState::after(CLIENT, &[in_transaction(1, 3, 0, 0)]);
     let mut end = |origin, epoch| state.end_as(origin, None, (1, epoch), (COMMIT, 0), 1);
     assert_eq!(end(COORDINATOR, 4), Err("IllegalArgumentException"));
     assert_eq!(end(REPLICATION, 2), Ok(Some((0, 2))));
@@ -512,8 +498,7 @@ fn marker_for_an_unknown_producer_is_accepted() {
 
 #[test]
 fn transaction_cannot_begin_with_an_older_epoch() {
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, data(1, 4, 0, 0)).unwrap();
+    let state = ProducerState::after(CLIENT, &[data(1, 4, 0, 0)]);
     assert_eq!(name(state.check(CLIENT, in_transaction(1, 3, 0, 1))), "InvalidProducerEpochException");
 }
 
@@ -549,8 +534,7 @@ fn recurring_epoch_keeps_batches_only_within_one_update() {
 
 #[test]
 fn compacted_batch_keeps_its_sequence_range() {
-    let mut state = ProducerState::for_tests();
-    state.append(REPLICATION, TestBatch { records: 4, ..data(1, 0, 0, 23) }).unwrap();
+    let state = ProducerState::after(REPLICATION, &[TestBatch { records: 4, ..data(1, 0, 0, 23) }]);
     let entry = state.entry(1);
     assert_eq!(raw(entry.last_sequence()), 3);
     assert_eq!(
@@ -589,8 +573,7 @@ fn producers_lists_sequences_and_transactions() {
 
 #[test]
 fn working_copy_tracks_the_batches_of_one_append() {
-    let mut state = ProducerState::for_tests();
-    state.append(CLIENT, data(1, 0, 0, 9)).unwrap();
+    let state = ProducerState::after(CLIENT, &[data(1, 0, 0, 9)]);
     let five = |sequence, offset| TestBatch { records: 5, ..in_transaction(1, 0, sequence, offset) };
     let mut update = ProducerUpdate::new(CLIENT, V0);
     let _ = update.append_batch(&state, &five(1, 16).header(), None, None).unwrap();

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use kseg_format::{Origin, ProducerId, Sequence};
 
-use super::super::tests::{data, in_transaction};
+use super::super::tests::{TestBatch, data, in_transaction};
 use super::*;
 use crate::error::Error;
 
@@ -80,14 +80,23 @@ fn fresh(files: &mut Files) -> ProducerState {
     state
 }
 
+/// The state after a client's `batches`, without snapshots.
+fn with_batches(batches: &[TestBatch]) -> (ProducerState, Files) {
+    (ProducerState::after(CLIENT, batches), Files::default())
+}
+
+/// Takes a snapshot, and replaces `state` with the one that an open of a log up to `end` loads.
+fn restart(state: &mut ProducerState, files: &mut Files, end: i64) {
+    snapshot(state, files);
+    *state = fresh(files);
+    reload(state, files, 0, end);
+}
+
 #[test]
 fn fencing_survives_a_reload() {
-    let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
-    state.append(CLIENT, in_transaction(1, 0, 0, 0)).unwrap();
+    let (mut state, mut files) = with_batches(&[in_transaction(1, 0, 0, 0)]);
     state.end(1, 0, true, 1);
-    snapshot(&mut state, &mut files);
-    let mut state = fresh(&mut files);
-    reload(&mut state, &mut files, 0, 2);
+    restart(&mut state, &mut files, 2);
     let entry = state.entry(1);
     assert_eq!((entry.coordinator_epoch(), entry.epoch().unwrap().get()), (Some(0), 0));
 }
@@ -164,12 +173,8 @@ fn without_a_usable_snapshot_the_map_ends_at_the_log_start() {
 
 #[test]
 fn open_transaction_is_restored() {
-    let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
-    state.append(CLIENT, in_transaction(1, 0, 0, 0)).unwrap();
-    state.append(CLIENT, in_transaction(1, 0, 1, 1)).unwrap();
-    snapshot(&mut state, &mut files);
-    let mut state = fresh(&mut files);
-    reload(&mut state, &mut files, 0, 2);
+    let (mut state, mut files) = with_batches(&[in_transaction(1, 0, 0, 0), in_transaction(1, 0, 1, 1)]);
+    restart(&mut state, &mut files, 2);
     let entry = state.entry(1);
     assert_eq!(
         (entry.first_sequence(), entry.first_data_offset()),
@@ -204,11 +209,8 @@ fn marking_a_snapshot_deleted_reports_whether_it_existed() {
 
 #[test]
 fn an_open_transaction_survives_a_reload() {
-    let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
-    state.append(CLIENT, in_transaction(1, 0, 0, 500)).unwrap();
-    snapshot(&mut state, &mut files);
-    let mut state = fresh(&mut files);
-    reload(&mut state, &mut files, 0, 501);
+    let (mut state, mut files) = with_batches(&[in_transaction(1, 0, 0, 500)]);
+    restart(&mut state, &mut files, 501);
     assert_eq!(state.first_undecided(), Some(Offset::new(500)));
     reload(&mut state, &mut files, 0, 400);
     assert_eq!(state.first_undecided(), None);
@@ -225,14 +227,10 @@ fn truncation_drops_later_snapshots() {
 
 #[test]
 fn snapshot_after_a_marker_keeps_the_last_data_batch() {
-    let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
-    state.append(CLIENT, in_transaction(1, 0, 0, 0)).unwrap();
-    state.append(CLIENT, in_transaction(1, 0, 1, 1)).unwrap();
+    let (mut state, mut files) = with_batches(&[in_transaction(1, 0, 0, 0), in_transaction(1, 0, 1, 1)]);
     state.end(1, 0, true, 2);
     state.end(2, 0, true, 3);
-    snapshot(&mut state, &mut files);
-    let mut state = fresh(&mut files);
-    reload(&mut state, &mut files, 0, 4);
+    restart(&mut state, &mut files, 4);
     let entry = state.entry(1);
     assert_eq!(
         (entry.first_data_offset(), entry.last_data_offset()),
@@ -275,8 +273,7 @@ fn full_truncation_deletes_only_listed_snapshots() {
 
 #[test]
 fn truncating_a_marker_reopens_its_transaction() {
-    let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
-    state.append(CLIENT, in_transaction(1, 0, 0, 99)).unwrap();
+    let (mut state, mut files) = with_batches(&[in_transaction(1, 0, 0, 99)]);
     assert_eq!(snapshot(&mut state, &mut files), Some(100));
     state.end(1, 0, false, 105);
     state.high_watermark_moved(Offset::new(106));
@@ -290,9 +287,7 @@ fn truncating_a_marker_reopens_its_transaction() {
 
 #[test]
 fn producers_below_the_log_start_are_kept() {
-    let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
-    state.append(CLIENT, data(1, 0, 0, 0)).unwrap();
-    state.append(CLIENT, data(2, 0, 0, 1)).unwrap();
+    let (mut state, mut files) = with_batches(&[data(1, 0, 0, 0), data(2, 0, 0, 1)]);
     snapshot(&mut state, &mut files);
     reload(&mut state, &mut files, 1, 2);
     let mut loaded = fresh(&mut files);
@@ -308,8 +303,7 @@ fn producers_below_the_log_start_are_kept() {
 
 #[test]
 fn a_log_start_forgets_decided_transactions_below_it() {
-    let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
-    state.append(CLIENT, in_transaction(1, 0, 0, 0)).unwrap();
+    let (mut state, mut files) = with_batches(&[in_transaction(1, 0, 0, 0)]);
     state.end(1, 0, false, 1);
     state.log_start_moved(Offset::new(1));
     assert_eq!(state.first_unstable().map(|start| start.offset), Some(Offset::ZERO));
