@@ -218,7 +218,7 @@ proptest! {
         prop_assert!(after.data.iter().all(|s| s.value.is_some()), "tombstones are gone");
         let fixture = fixture.reopened(crash, !crash);
         prop_assert_eq!(view(&fixture, &played).data, after.data);
-        prop_assert_eq!(fixture.log.first_unstable_offset(), None);
+        prop_assert_eq!(fixture.log.state(false).unwrap().first_unstable, None);
     }
 }
 

@@ -140,7 +140,7 @@ fn transactions_are_cleaned_over_many_rounds_with_a_small_map() {
     assert_eq!(fixture.round(14, NOW + 50_000).unwrap().end.unwrap().get(), 20);
     assert_eq!(bases(&fixture), [0, 2, 4, 6, 7, 13, 15, 17, 19]);
     assert_eq!(fixture.offsets(), [0, 2, 4, 5, 6, 7, 13, 15, 17, 18, 19]);
-    assert_eq!(fixture.log.first_unstable_offset(), None);
+    assert_eq!(fixture.log.state(false).unwrap().first_unstable, None);
 }
 
 #[test]

@@ -238,11 +238,12 @@ fn observer_is_notified_of_each_new_high_watermark() {
     log.truncate_fully_and_start_at(Offset::new(4), None).expect("truncated");
     assert_eq!(taken(), [0, 4, 3, 4]);
 
-    let log = Bench::new(&[]).open();
+    let bench = Bench::new(&[]);
+    let options = OpenOptions { observer: Some(observer()), ..bench.options() };
+    let log = Log::open_replica(std::path::Path::new(DIR), options).expect("a log");
     lead(&log, 6, 1, 200);
     log.update_high_watermark(Offset::new(2));
-    log.observe(Some(observer()));
-    assert!(taken().is_empty());
+    assert_eq!(taken(), [0, 2]);
     log.update_high_watermark(Offset::new(4));
     log.update_high_watermark(Offset::new(4));
     assert_eq!(taken(), [4]);

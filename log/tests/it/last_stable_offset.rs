@@ -10,6 +10,10 @@ use kseg_log::{Isolation, Log};
 
 use crate::support::*;
 
+fn first_unstable(log: &Log) -> Option<Offset> {
+    log.state(false).expect("a state").first_unstable
+}
+
 /// Appends to a log as its leader, or with offsets given, keeping each producer's sequences.
 struct Appends<'l> {
     log: &'l Log,
@@ -112,10 +116,10 @@ fn recovery_rebuilds_the_transaction_index() {
 fn full_truncation_clears_open_transactions() {
     let log = Bench::new(&[]).open();
     Appends::to(&log, false).data(1, 3);
-    assert_eq!(log.first_unstable_offset(), Some(Offset::ZERO));
+    assert_eq!(first_unstable(&log), Some(Offset::ZERO));
     log.truncate_fully_and_start_at(Offset::new(2), Some(Offset::new(1))).expect("truncated");
     assert_eq!(offsets(&log), (1, 2, 2));
-    assert_eq!((log.first_unstable_offset(), producers(&log)), (None, vec![]));
+    assert_eq!((first_unstable(&log), producers(&log)), (None, vec![]));
 }
 
 #[test]
@@ -127,9 +131,9 @@ fn truncation_clears_a_transaction_loaded_from_a_snapshot() {
     appends.data(1, 2);
     log.close().expect("closed");
     let log = bench.open();
-    assert_eq!(log.first_unstable_offset(), Some(Offset::new(3)));
+    assert_eq!(first_unstable(&log), Some(Offset::new(3)));
     log.truncate_to(Offset::ZERO).expect("truncated");
-    assert_eq!((log.first_unstable_offset(), producers(&log)), (None, vec![]));
+    assert_eq!((first_unstable(&log), producers(&log)), (None, vec![]));
 }
 
 #[test]
@@ -139,7 +143,7 @@ fn transaction_is_stable_once_its_marker_is_replicated() {
     appends.data(1, 5);
     appends.plain(3);
     appends.data(2, 2);
-    let unstable = || log.first_unstable_offset().map(Offset::get);
+    let unstable = || first_unstable(&log).map(Offset::get);
     log.update_high_watermark(log.log_end_offset());
     assert_eq!((unstable(), log.last_stable_offset().get()), (Some(0), 0));
     appends.end(1, true);
@@ -165,9 +169,9 @@ fn first_unstable_offset_rises_with_the_log_start() {
     }
     log.update_high_watermark(Offset::new(8));
     log.increment_log_start_offset(Offset::new(5)).expect("moved");
-    assert_eq!((log.first_unstable_offset(), log.last_stable_offset().get()), (Some(Offset::new(5)), 5));
+    assert_eq!((first_unstable(&log), log.last_stable_offset().get()), (Some(Offset::new(5)), 5));
     assert_eq!(log.delete_old_segments().expect("retention").deleted, 1);
-    assert_eq!((log.first_unstable_offset(), log.log_start_offset().get()), (Some(Offset::new(8)), 8));
+    assert_eq!((first_unstable(&log), log.log_start_offset().get()), (Some(Offset::new(8)), 8));
 }
 
 #[test]
@@ -178,7 +182,7 @@ fn first_unstable_offset_may_be_inside_a_batch() {
     log.update_high_watermark(Offset::new(8));
     log.increment_log_start_offset(Offset::new(5)).expect("moved");
     assert_eq!(committed(&log, 5).0, 0);
-    assert_eq!((log.first_unstable_offset(), log.last_stable_offset().get()), (Some(Offset::new(5)), 5));
+    assert_eq!((first_unstable(&log), log.last_stable_offset().get()), (Some(Offset::new(5)), 5));
 }
 
 #[test]
@@ -190,7 +194,7 @@ fn interleaved_transactions_are_indexed_and_recovered() {
         assert_eq!(aborted(&log), TWO_ABORTED);
         for (high_watermark, unstable) in [(30, Some(8)), (75, Some(36)), (90, None)] {
             log.update_high_watermark(Offset::new(high_watermark));
-            assert_eq!(log.first_unstable_offset().map(Offset::get), unstable);
+            assert_eq!(first_unstable(&log).map(Offset::get), unstable);
             // A read at the last stable offset reports its position.
             let fetch = log.read(log.last_stable_offset(), 1, Isolation::Committed, true).expect("a read");
             assert!(fetch.place.is_some() && fetch.is_empty());
@@ -198,7 +202,7 @@ fn interleaved_transactions_are_indexed_and_recovered() {
         log.abandon();
         remove(&bench, &name(0, "txnindex"));
         let log = bench.open_unclean(0);
-        assert_eq!((aborted(&log), log.first_unstable_offset()), (TWO_ABORTED.to_vec(), None));
+        assert_eq!((aborted(&log), first_unstable(&log)), (TWO_ABORTED.to_vec(), None));
     }
 }
 
@@ -239,7 +243,7 @@ fn a_follower_hides_a_transaction_whose_abort_it_cannot_index() {
 
     log.append_as_follower(fetched.freeze(), LeaderEpoch::new(0)).expect_err("a failed write");
 
-    assert_eq!(log.first_unstable_offset(), Some(Offset::ZERO));
+    assert_eq!(first_unstable(&log), Some(Offset::ZERO));
 }
 
 #[test]

@@ -157,7 +157,7 @@ struct Signal(Weak<Log>, Sender<()>);
 impl Wake for Signal {
     fn wake(self: Arc<Self>) {
         if let Some(log) = self.0.upgrade() {
-            log.observe(None);
+            log.producers();
         }
         self.1.send(()).unwrap();
     }

@@ -12,7 +12,6 @@ use crate::error::Result;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::Marks;
-use crate::kafka::partition::observer::Observer;
 use crate::kafka::partition::{Inner, Log, Writer};
 
 /// # Offsets and the high watermark
@@ -23,16 +22,9 @@ impl Log {
     }
 
     /// Returns the offset at which read-committed consumers stop: the lower of the high watermark and the
-    /// [first unstable offset](Log::first_unstable_offset).
+    /// [first unstable offset](super::state::LogState::first_unstable).
     pub fn last_stable_offset(&self) -> Offset {
         self.inner.reported_marks().last_stable().offset
-    }
-
-    /// Returns the first offset of the earliest transaction that is still open, or whose commit or abort
-    /// marker is at or above the high watermark.
-    #[doc(hidden)]
-    pub fn first_unstable_offset(&self) -> Option<Offset> {
-        self.inner.marks().first_unstable.map(|m| m.offset)
     }
 
     /// Returns the first offset not known to be durable. Crash recovery starts at the segment containing it.
@@ -73,12 +65,6 @@ impl Log {
             return self.high_watermark();
         }
         self.inner.move_high_watermark(|_| offset)
-    }
-
-    /// Sets or removes the high watermark observer. A new observer is first called on the next change.
-    #[doc(hidden)]
-    pub fn observe(&self, observer: Option<Observer>) {
-        self.inner.writer.lock().observer = observer;
     }
 
     /// Raises the log start offset and returns `true` if it changed.

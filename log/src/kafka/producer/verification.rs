@@ -25,8 +25,7 @@ impl VerificationGuard {
 
     /// Returns `true` if the producer's pending guard `kept` exists and equals `given`, the guard supplied
     /// with a batch.
-    #[doc(hidden)]
-    pub fn allows(kept: Option<VerificationGuard>, given: Option<VerificationGuard>) -> bool {
+    pub(super) fn allows(kept: Option<VerificationGuard>, given: Option<VerificationGuard>) -> bool {
         kept.is_some() && kept == given
     }
 }

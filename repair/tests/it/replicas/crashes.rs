@@ -93,7 +93,7 @@ fn a_lost_snapshot_does_not_mean_that_there_are_no_producers() {
         let node = open(backend);
         node.expose();
 
-        assert_eq!(node.log.first_unstable_offset(), Some(at(0)));
+        assert_eq!(node.log.state(false).unwrap().first_unstable, Some(at(0)));
     }
 }
 
