@@ -260,14 +260,6 @@ impl Manager {
         shared.add(&checkpoint_dir, log)
     }
 
-    /// Preserves the checkpoint entry of an unregistered partition, such as one whose log failed to open.
-    ///
-    /// The next write of the checkpoint file drops the entries of other unregistered partitions that have no folder.
-    #[doc(hidden)]
-    pub fn keep_checkpoint(&self, dir: &Path, partition: &TopicPartition) {
-        self.shared.lock().absent.insert((dir.to_path_buf(), partition.clone()));
-    }
-
     /// Returns the registered partitions in ascending order.
     pub fn partitions(&self) -> Vec<TopicPartition> {
         self.shared.lock().logs.keys().cloned().collect()

@@ -94,7 +94,7 @@ fn a_pause_completes_and_excludes_rounds() {
                 round(&manager, &running, 1);
             }
         });
-        manager.abort_and_pause(&partition());
+        manager.pause(&partition());
         assert_eq!(running.load(Relaxed), 0, "a round in a pause");
         assert!(!manager.model_begin(&partition()));
         Manager::resume(&manager, &partition()).expect("it is paused");
@@ -111,12 +111,12 @@ fn two_pauses_during_a_round_both_complete() {
         let other = model::spawn({
             let manager = manager.clone();
             move || {
-                manager.abort_and_pause(&partition());
+                manager.pause(&partition());
                 assert!(matches!(manager.state(&partition()), Some(PartitionState::Paused(_))));
                 Manager::resume(&manager, &partition()).expect("it is paused");
             }
         });
-        manager.abort_and_pause(&partition());
+        manager.pause(&partition());
         assert!(matches!(manager.state(&partition()), Some(PartitionState::Paused(_))));
         Manager::resume(&manager, &partition()).expect("it is paused");
         cleaner.join().expect("no panic");

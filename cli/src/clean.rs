@@ -17,6 +17,7 @@ use kseg_cleaner::{Cleaner, CleanerOptions, Manager, ManagerOptions, NullKey};
 use kseg_io_backends::Backend;
 use kseg_io_backends::internal::units::{UnitError, parse_size};
 use kseg_log::TopicPartition;
+use kseg_log::cleanup::Compaction;
 use kseg_log::config::ConfigSources;
 use kseg_log::runtime::SystemClock;
 
@@ -268,7 +269,7 @@ impl CleanCommand<'_> {
 /// Aborts any running round and pauses all partitions.
 fn end_rounds(manager: &Manager) {
     for partition in manager.partitions() {
-        manager.abort_and_pause(&partition);
+        manager.pause(&partition);
     }
 }
 

@@ -19,7 +19,11 @@ impl Compaction for Manager {
     }
 
     fn attached(&self, dir: &Path, partitions: &[TopicPartition]) {
-        partitions.iter().for_each(|partition| self.keep_checkpoint(dir, partition));
+        // A write of the checkpoint file drops the entries of other unregistered partitions that have no folder.
+        let mut shared = self.shared.lock();
+        for partition in partitions {
+            shared.absent.insert((dir.to_path_buf(), partition.clone()));
+        }
     }
 
     fn opened(&self, dir: &Path, log: &Arc<Log>) -> kseg_log::Result<()> {
@@ -74,7 +78,8 @@ impl Compaction for Manager {
     }
 
     fn configured(&self, partition: &TopicPartition, ended: bool) -> kseg_log::Result<()> {
-        if ended { to_log_result(self.abort(partition)) } else { Ok(()) }
+        // The pause aborts a running round.
+        if ended { to_log_result(self.while_paused(partition, || Ok(()))) } else { Ok(()) }
     }
 
     fn leaves(&self, partition: &TopicPartition, dir: &Path) -> kseg_log::Result<()> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_log::{Log, LogConfig, TopicPartition};
+use kseg_log::{Log, TopicPartition};
 
 use super::Manager;
 use crate::error::{Error, Result};
@@ -37,8 +37,7 @@ impl Manager {
     /// Pauses cleaning of a partition. Aborts a running round at its next read and waits for it to stop.
     ///
     /// Pauses nest: each call needs a matching [`resume`](Self::resume).
-    #[doc(hidden)]
-    pub fn abort_and_pause(&self, partition: &TopicPartition) {
+    pub(super) fn abort_and_pause(&self, partition: &TopicPartition) {
         let mut shared = self.shared.lock();
         if shared.states.pause(partition) {
             return;
@@ -48,7 +47,7 @@ impl Manager {
         }
     }
 
-    /// Releases one pause. Cleaning can continue once all pauses are released.
+    /// Releases one [pause](kseg_log::cleanup::Compaction::pause). Cleaning can continue once all pauses are released.
     ///
     /// # Errors
     /// [`Error::State`] if the partition is not paused.
@@ -56,16 +55,6 @@ impl Manager {
         let resumed = self.shared.lock().states.resume(partition);
         self.changed.notify_all();
         resumed
-    }
-
-    /// Aborts the partition's running round, if any, without preventing later rounds.
-    ///
-    /// # Errors
-    /// [`Error::State`] if a concurrent call to [`resume`](Self::resume) released this call's pause.
-    #[doc(hidden)]
-    pub fn abort(&self, partition: &TopicPartition) -> Result<()> {
-        self.abort_and_pause(partition);
-        self.resume(partition)
     }
 
     /// Runs `f` with cleaning of the partition paused.
@@ -80,53 +69,11 @@ impl Manager {
         done
     }
 
-    /// Truncates a registered log to `offset`.
-    ///
-    /// If `offset` is below the active segment, this pauses cleaning and lowers the checkpoint to the base
-    /// offset of the new active segment. For a log in a data directory, use the directory's `truncate_to`,
-    /// which also updates its other checkpoints.
-    ///
-    /// # Errors
-    /// The errors of [`Log::truncate_to`], or [`Error::Io`] if the checkpoint cannot be written.
-    #[doc(hidden)]
-    pub fn truncate_to(&self, partition: &TopicPartition, offset: Offset) -> Result<bool> {
-        let Some(log) = self.log(partition) else { return Ok(false) };
-        // The log decides under its own mutex, because a roll between a check and the truncation would seal
-        // the segment.
-        if let Some(truncated) = log.truncate_active_to(offset)? {
-            return Ok(truncated);
-        }
-        self.while_paused(partition, || {
-            let truncated = log.truncate_to(offset)?;
-            self.lower_checkpoint(partition, log.active_base_offset()?)?;
-            Ok(truncated)
-        })
-    }
-
-    /// Calls [`Log::truncate_fully_and_start_at`] with cleaning paused, then lowers the checkpoint.
-    ///
-    /// # Errors
-    /// The errors of the truncation, or [`Error::Io`] if the checkpoint cannot be written.
-    #[doc(hidden)]
-    pub fn truncate_fully_and_start_at(
-        &self,
-        partition: &TopicPartition,
-        offset: Offset,
-        log_start: Option<Offset>,
-    ) -> Result<()> {
-        let Some(log) = self.log(partition) else { return Ok(()) };
-        self.while_paused(partition, || {
-            log.truncate_fully_and_start_at(offset, log_start)?;
-            self.lower_checkpoint(partition, log.active_base_offset()?)
-        })
-    }
-
     /// Lowers a compacted log's checkpoint to `offset`. Does nothing if it is already lower.
     ///
     /// # Errors
     /// [`Error::Io`] if the checkpoint file cannot be read or written.
-    #[doc(hidden)]
-    pub fn lower_checkpoint(&self, partition: &TopicPartition, offset: Offset) -> Result<()> {
+    pub(super) fn lower_checkpoint(&self, partition: &TopicPartition, offset: Offset) -> Result<()> {
         let mut shared = self.shared.lock();
         let Some(managed) = shared.logs.get(partition).cloned() else { return Ok(()) };
         if !managed.log.config().cleanup_policy.compact {
@@ -137,18 +84,6 @@ impl Manager {
             shared.write_checkpoint(partition, &managed.dir, Some(offset), None)?;
         }
         Ok(())
-    }
-
-    /// Applies a new configuration to a log. Aborts a running round if the change disables compaction.
-    ///
-    /// # Errors
-    /// The errors of [`Log::update_config`].
-    #[doc(hidden)]
-    pub fn update_config(&self, partition: &TopicPartition, config: LogConfig) -> Result<()> {
-        let Some(log) = self.log(partition) else { return Ok(()) };
-        let ends = log.config().cleanup_policy.compact && !config.cleanup_policy.compact;
-        log.update_config(config)?;
-        if ends { self.abort(partition) } else { Ok(()) }
     }
 
     /// Unregisters a log and returns it. Aborts a running round and drops the log's checkpoint entry and
@@ -180,8 +115,12 @@ impl Manager {
     ///
     /// # Errors
     /// [`Error::State`] if the partition is not paused, or [`Error::Io`] if a checkpoint cannot be updated.
-    #[doc(hidden)]
-    pub fn moved(&self, partition: &TopicPartition, dir: &std::path::Path, log: Arc<Log>) -> Result<()> {
+    pub(super) fn moved(
+        &self,
+        partition: &TopicPartition,
+        dir: &std::path::Path,
+        log: Arc<Log>,
+    ) -> Result<()> {
         let mut shared = self.shared.lock();
         match shared.states.get(partition) {
             Some(PartitionState::Paused(_)) => {}

@@ -305,19 +305,19 @@ fn checkpoints_are_lowered_moved_and_removed() {
     logs.iter().for_each(|log| fill(log, 4));
     while pool.cleaned().is_some() {}
     assert_eq!(pool.text("/d0"), "0\n2\nt 0 4\nt 1 4\n");
-    pool.manager.lower_checkpoint(&p(0), Offset::new(9)).unwrap();
+    pool.manager.cut(&p(0), Offset::new(9)).unwrap();
     assert_eq!(pool.manager.checkpoint(&p(0)).unwrap(), Some(Offset::new(4)));
-    pool.manager.lower_checkpoint(&p(0), Offset::new(2)).unwrap();
+    pool.manager.cut(&p(0), Offset::new(2)).unwrap();
     assert_eq!(pool.manager.checkpoint(&p(0)).unwrap(), Some(Offset::new(2)));
     // The checkpoint of a log that is not compacted is not lowered.
-    pool.manager.update_config(&p(0), LogConfig::default()).unwrap();
-    pool.manager.lower_checkpoint(&p(0), Offset::new(1)).unwrap();
+    logs[0].update_config(LogConfig::default()).unwrap();
+    pool.manager.cut(&p(0), Offset::new(1)).unwrap();
     assert_eq!(pool.manager.checkpoint(&p(0)).unwrap(), Some(Offset::new(2)));
 
-    assert!(pool.manager.moved(&p(1), Path::new("/d1"), logs[1].clone()).is_err());
+    assert!(pool.manager.moved(&p(1), Path::new("/d1"), &logs[1]).is_err());
     pool.backend.names().create_dir_all(Path::new("/d1")).unwrap();
-    pool.manager.abort_and_pause(&p(1));
-    pool.manager.moved(&p(1), Path::new("/d1"), logs[1].clone()).unwrap();
+    pool.manager.pause(&p(1));
+    pool.manager.moved(&p(1), Path::new("/d1"), &logs[1]).unwrap();
     pool.manager.resume(&p(1)).unwrap();
     assert_eq!((pool.text("/d0"), pool.text("/d1")), ("0\n1\nt 0 2\n".into(), "0\n1\nt 1 4\n".into()));
     assert_eq!(pool.manager.checkpoint(&p(1)).unwrap(), Some(Offset::new(4)));
@@ -384,8 +384,8 @@ fn a_checkpoint_is_validated_when_its_directory_is_added() {
     fill(&pool.log("/d0", 0, &[]), 4);
     assert_eq!(pool.manager.damaged_checkpoints().len(), 1);
     pool.write("/d0", "0\n3\nt 7 1\nt 8 2\nt 9 3\n");
-    pool.manager.keep_checkpoint(Path::new("/d0"), &p(8));
-    pool.manager.keep_checkpoint(Path::new("/d1"), &p(9));
+    pool.manager.attached(Path::new("/d0"), &[p(8)]);
+    pool.manager.attached(Path::new("/d1"), &[p(9)]);
     assert_eq!(pool.cleaned(), Some(0));
     assert_eq!(pool.text("/d0"), "0\n2\nt 0 4\nt 8 2\n");
 }
@@ -676,7 +676,7 @@ fn a_panic_in_a_round_releases_the_partition() {
     wait_until(|| pool.manager.totals().dead_threads == 1);
     threads.stop();
     assert_eq!(pool.manager.state(&p(0)), None);
-    pool.manager.abort(&p(0)).unwrap();
+    pool.manager.configured(&p(0), true).unwrap();
     let (_, trouble) = pool.manager.last_failure().unwrap();
     assert!(trouble.reason.contains("t-0") && trouble.reason.contains("panic"), "{}", trouble.reason);
     let totals = pool.manager.totals();
@@ -733,9 +733,9 @@ fn each_pause_takes_effect_and_needs_its_own_resume() {
     assert_eq!(threads.count(), 2);
     for n in 0..30 {
         fill(&log, 2);
-        pool.manager.abort_and_pause(&p(0));
+        pool.manager.pause(&p(0));
         assert_eq!(pool.manager.state(&p(0)), Some(PartitionState::Paused(1)));
-        pool.manager.abort_and_pause(&p(0));
+        pool.manager.pause(&p(0));
         pool.manager.resume(&p(0)).unwrap();
         assert_eq!(pool.manager.state(&p(0)), Some(PartitionState::Paused(1)), "{n}");
         pool.manager.resume(&p(0)).unwrap();
@@ -749,7 +749,7 @@ fn each_pause_takes_effect_and_needs_its_own_resume() {
         for _ in 0..2 {
             scope.spawn(|| {
                 for _ in 0..50 {
-                    pool.manager.abort_and_pause(&p(0));
+                    pool.manager.pause(&p(0));
                     pool.manager.resume(&p(0)).unwrap();
                 }
             });
@@ -768,7 +768,8 @@ fn disabling_compaction_aborts_running_rounds() {
         fill(log, 50);
     }
     for n in 0..2 {
-        pool.manager.update_config(&p(n), LogConfig::default()).unwrap();
+        logs[n as usize].update_config(LogConfig::default()).unwrap();
+        pool.manager.configured(&p(n), true).unwrap();
         assert_eq!(pool.manager.state(&p(n)), None);
         assert!(!logs[n as usize].config().cleanup_policy.compact);
     }
@@ -785,13 +786,16 @@ fn truncation_lowers_the_checkpoint() {
     assert_eq!(pool.cleaned(), Some(0));
     assert_eq!(pool.manager.checkpoint(&p(0)).unwrap(), Some(Offset::new(8)));
     put(&log, NOW, &[kv("k", "v"), kv("l", "v")]);
-    pool.manager.truncate_to(&p(0), Offset::new(8)).unwrap();
+    log.truncate_to(Offset::new(8)).unwrap();
+    pool.manager.cut(&p(0), log.active_base_offset().unwrap()).unwrap();
     assert_eq!(pool.manager.checkpoint(&p(0)).unwrap(), Some(Offset::new(8)));
-    pool.manager.truncate_to(&p(0), Offset::new(3)).unwrap();
+    log.truncate_to(Offset::new(3)).unwrap();
+    pool.manager.cut(&p(0), log.active_base_offset().unwrap()).unwrap();
     assert_eq!(pool.manager.checkpoint(&p(0)).unwrap(), Some(Offset::ZERO));
     fill(&log, 4);
     assert_eq!(pool.cleaned(), Some(0));
-    pool.manager.truncate_fully_and_start_at(&p(0), Offset::new(2), None).unwrap();
+    log.truncate_fully_and_start_at(Offset::new(2), None).unwrap();
+    pool.manager.cut(&p(0), log.active_base_offset().unwrap()).unwrap();
     assert_eq!(pool.manager.checkpoint(&p(0)).unwrap(), Some(Offset::new(2)));
     assert_eq!(pool.manager.state(&p(0)), None);
 }

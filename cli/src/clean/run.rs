@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kseg_cleaner::diagnostics::Status;
 use kseg_cleaner::{Cleaner, Manager};
+use kseg_log::cleanup::Compaction;
 use kseg_log::{Log, LogDirOptions, TopicPartition};
 
 use super::output::Output;
@@ -48,9 +49,7 @@ fn open_logs(
     manager: &Manager,
     out: &mut Output,
 ) -> Result<BTreeMap<TopicPartition, Arc<Log>>> {
-    for partition in data.dir.partitions()? {
-        manager.keep_checkpoint(data.dir.path(), &partition);
-    }
+    manager.attached(data.dir.path(), &data.dir.partitions()?);
     let mut logs = BTreeMap::new();
     let mut untrimmed = 0;
     for partition in work.partitions(data, out)? {
@@ -118,7 +117,7 @@ fn clean_logs(
         {
             out.error(log.partition(), error);
         }
-        manager.abort_and_pause(log.partition());
+        manager.pause(log.partition());
     }
     Ok(())
 }

@@ -31,10 +31,9 @@ impl Scheduler for Held {
 
 type Truncation = fn(&Log) -> Result<()>;
 
-const TRUNCATIONS: [Truncation; 5] = [
+const TRUNCATIONS: [Truncation; 4] = [
     |log| log.truncate_to(Offset::new(2)).map(drop),
     |log| log.truncate_to(Offset::new(8)).map(drop),
-    |log| log.truncate_active_to(Offset::new(8)).map(drop),
     |log| log.truncate_exactly_to(Offset::new(3)).map(drop),
     |log| log.truncate_fully_and_start_at(Offset::new(1), None),
 ];

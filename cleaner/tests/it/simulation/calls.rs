@@ -10,7 +10,7 @@ use kseg_cleaner::{Cleaner, CleanerOptions, Dirty, Pace};
 use kseg_format::{BatchOptions, Batches, LeaderEpoch, Offset, Origin, RecordBatchBuilder, Timestamp};
 use kseg_io_backends::internal::env;
 use kseg_io_backends::internal::env::Mutex;
-use kseg_log::cleanup::{Finished, Replacement, SealedSegment};
+use kseg_log::cleanup::{Compaction, Finished, Replacement, SealedSegment};
 use kseg_log::read::Fetch;
 use kseg_log::{BatchWriter, Error, Isolation, Log, NewRecord};
 
@@ -164,16 +164,22 @@ impl Caller {
         let (from, is_done) = match (below(9), &self.life.dir) {
             (0, Some(dir)) => (whole, traced!(dir.truncate_to(partition, offset)).is_ok()),
             (1, Some(dir)) => (offset, traced!(dir.truncate_exactly_to(partition, offset)).is_ok()),
-            (2, _) => (whole, traced!(self.life.manager.truncate_to(partition, offset)).is_ok()),
+            (2, _) => (whole, traced!(self.truncate_paused(log, offset)).is_ok()),
             (3, _) => (Offset::ZERO, traced!(log.truncate_fully_and_start_at(offset, None)).is_ok()),
-            (4, _) => match traced!(log.truncate_active_to(offset)) {
-                Ok(None) => return,
-                result => (whole, result.is_ok()),
-            },
-            (5 | 6, _) => (whole, traced!(log.truncate_to(offset)).is_ok()),
+            (4..=6, _) => (whole, traced!(log.truncate_to(offset)).is_ok()),
             _ => (offset, traced!(log.truncate_exactly_to(offset)).is_ok()),
         };
         model.truncate(from, committed, is_done);
+    }
+
+    /// Truncates `log` and notifies the manager, as a data directory does.
+    fn truncate_paused(&self, log: &Log, offset: Offset) -> kseg_cleaner::Result<bool> {
+        let manager = &self.life.manager;
+        manager.while_paused(log.partition(), || {
+            let has_truncated = log.truncate_to(offset)?;
+            manager.cut(log.partition(), log.active_base_offset()?)?;
+            Ok(has_truncated)
+        })
     }
 
     fn compact(&self, log: &Log) {

@@ -88,19 +88,6 @@ impl Log {
         })
     }
 
-    /// Works like [`truncate_to`](Self::truncate_to), but changes nothing and returns `None` unless that only removes batches of
-    /// the active segment.
-    ///
-    /// # Errors
-    /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
-    #[doc(hidden)]
-    pub fn truncate_active_to(&self, offset: Offset) -> Result<Option<bool>> {
-        Ok(match self.truncate_active_batches(offset)? {
-            Some(Truncation::Done(has_truncated)) => Some(has_truncated),
-            Some(Truncation::InsideBatch) | None => None,
-        })
-    }
-
     /// Works like [`truncate_batches`](Self::truncate_batches), but changes nothing and returns `None` if `offset` is below the
     /// active segment.
     pub(crate) fn truncate_active_batches(&self, offset: Offset) -> Result<Option<Truncation>> {
