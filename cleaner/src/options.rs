@@ -60,8 +60,7 @@ impl Default for CleanerOptions {
 
 impl CleanerOptions {
     /// Returns the maximum number of distinct keys that one round can index.
-    #[doc(hidden)]
-    pub fn usable_slots(&self) -> usize {
+    pub(crate) fn usable_slots(&self) -> usize {
         ((self.map_bytes / SLOT_BYTES) as f64 * self.load_factor) as usize
     }
 

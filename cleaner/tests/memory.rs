@@ -65,7 +65,8 @@ fn more_keys_than_the_map_holds_are_cleaned_in_bounded_memory() {
 
     let mut options = CleanerOptions::default();
     options.map_bytes = map << 20;
-    let usable = options.usable_slots() as u64;
+    // Each key takes 24 bytes.
+    let usable = ((options.map_bytes / 24) as f64 * options.load_factor) as u64;
     let manager = Manager::new(ManagerOptions::default(), backend, Arc::new(SystemClock)).unwrap();
     manager.add(folder.path(), log.clone()).unwrap();
     let mut cleaner = Cleaner::new(options).unwrap();

@@ -226,7 +226,6 @@ fn usable_slots_are_rounded_down() {
     let mut fixture = Fixture::new(&[]);
     fixture.options.map_bytes = 2400;
     fixture.options.load_factor = 0.29;
-    assert_eq!(fixture.options.usable_slots(), 28);
     fixture.keys(0..60);
     fixture.roll();
     assert_eq!(fixture.round(0, NOW).unwrap().end, Some(Offset::new(28)));
