@@ -50,7 +50,7 @@ impl Cleaner {
         while let Some(mut end) = groups.next() {
             let base = segments[0].base_offset();
             let before = *stats;
-            let gapless = log.forbids_gaps().then(|| Gapless::new(log, base));
+            let gapless = Gapless::new(log, base);
             let mut output = Output { writes, gapless };
             output.writes.submit(WriteCommand::Begin { base })?;
             self.copy_group(work, &segments[..end], &mut transactions, source, &mut output, stats)?;

@@ -32,9 +32,9 @@ pub(crate) struct Gapless {
 }
 
 impl Gapless {
-    /// Starts the output of a group of `log` whose first segment has the offset `base`.
-    pub(crate) fn new(log: &Log, base: Offset) -> Self {
-        Gapless { end: base, epochs: log.leader_epochs() }
+    /// Starts the output of a group of `log` whose first segment has the offset `base`. Returns `None` if it may have gaps.
+    pub(crate) fn new(log: &Log, base: Offset) -> Option<Self> {
+        Some(Gapless { end: base, epochs: log.epochs_if_gapless()? })
     }
 
     /// Returns the filtered `batches` without a gap before or between them.

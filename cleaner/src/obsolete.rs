@@ -71,8 +71,8 @@ pub(crate) fn free_first(
         work.pace.check()?;
         let (first, last) = (&run[0], &run[run.len() - 1]);
         let empty = rewrite.begin_replacement(first.base_offset())?;
-        if work.log.forbids_gaps() {
-            let batches = Gapless::new(work.log, first.base_offset()).finish(last.end_offset());
+        if let Some(gapless) = Gapless::new(work.log, first.base_offset()) {
+            let batches = gapless.finish(last.end_offset());
             empty.append(Offset::new(last.end_offset().get() - 1), batches.freeze())?;
         }
         rewrite.replace_segments(run, &[empty.finish(last.segment().modified()?)?])?;

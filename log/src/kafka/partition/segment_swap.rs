@@ -191,16 +191,11 @@ impl Log {
         self.inner.rewrites.lock().tombstones_kept_from
     }
 
-    /// Returns the leader epochs, oldest first.
+    /// Returns the leader epochs, oldest first, if compaction must leave no gaps between batches. A damaged base offset then has no
+    /// place to move to.
     #[doc(hidden)]
-    pub fn leader_epochs(&self) -> Vec<kseg_format::checkpoint::EpochEntry> {
-        self.inner.epochs.read().entries().to_vec()
-    }
-
-    /// Returns whether compaction must leave no gaps between batches, so that a damaged base offset has no place to move to.
-    #[doc(hidden)]
-    pub fn forbids_gaps(&self) -> bool {
-        self.inner.recorder.knows_contents()
+    pub fn epochs_if_gapless(&self) -> Option<Vec<kseg_format::checkpoint::EpochEntry>> {
+        self.inner.recorder.knows_contents().then(|| self.inner.epochs.read().entries().to_vec())
     }
 
     /// Returns the offset of [`keep_markers_from`](Self::keep_markers_from).
