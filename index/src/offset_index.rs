@@ -39,8 +39,7 @@ pub struct OffsetPosition {
 ///
 /// One thread at a time may append, while any number of threads perform lock-free lookups. A lookup that
 /// misses a concurrently appended entry is still correct: the caller just scans more of the log file. The
-/// caller must ensure exclusive access for [`truncate_to`](Self::truncate_to), [`clear`](Self::clear) and
-/// [`zero_behind`](Self::zero_behind).
+/// caller must ensure exclusive access for [`truncate_to`](Self::truncate_to) and [`clear`](Self::clear).
 ///
 /// Source: Kafka `OffsetIndex`, `AbstractIndex`.
 pub struct OffsetIndex<R> {
@@ -91,7 +90,7 @@ impl<R: Region> OffsetIndex<R> {
     /// the region's capacity.
     ///
     /// `base` is the segment's base offset. The region is neither validated nor modified. See
-    /// [`check`](Self::check), [`check_against`](Self::check_against) and [`zero_behind`](Self::zero_behind).
+    /// [`check`](Self::check) and [`check_against`](Self::check_against).
     pub fn new(base: Offset, region: R, entries: usize) -> Self {
         OffsetIndex { base, table: Table::new(region, entries) }
     }
@@ -119,12 +118,6 @@ impl<R: Region> OffsetIndex<R> {
     /// Returns the contents of the `.index` file, without padding.
     pub fn to_bytes(&self) -> Vec<u8> {
         self.table.to_bytes()
-    }
-
-    /// Returns the total size of the entries in bytes, which is the file length after trimming.
-    #[doc(hidden)]
-    pub fn valid_len(&self) -> usize {
-        self.entries() * ENTRY_LEN
     }
 
     /// Returns the offset of the last entry, or the base offset if the index is empty.
@@ -276,14 +269,6 @@ impl<R: Region> OffsetIndex<R> {
     /// Source: Kafka `OffsetIndex.truncate`.
     pub fn clear(&self) {
         self.table.truncate(0);
-    }
-
-    /// Zeroes the region after the last entry, skipping words that are already zero.
-    ///
-    /// Use this on a file written by another program. It reads the entire unused part of the region.
-    #[doc(hidden)]
-    pub fn zero_behind(&self) {
-        self.table.zero_behind();
     }
 
     /// Runs Kafka's sanity check.

@@ -125,16 +125,6 @@ impl<R: Region, const LEN: usize> Table<R, LEN> {
             }
         }
     }
-
-    /// Zeroes all non-zero words after the last entry.
-    pub(crate) fn zero_behind(&self) {
-        let whole_words = self.region.len() / 4 * 4;
-        for at in (self.len() * LEN..whole_words).step_by(4) {
-            if self.region.load::<4>(at) != [0; 4] {
-                self.region.store(at, [0; 4]);
-            }
-        }
-    }
 }
 
 /// Checks that `len` is a multiple of the entry size.

@@ -89,7 +89,7 @@ impl<R: Region> TimeIndex<R> {
     /// the region's capacity.
     ///
     /// `base` is the segment's base offset. The region is neither validated nor modified. See
-    /// [`check`](Self::check), [`check_against`](Self::check_against) and [`zero_behind`](Self::zero_behind).
+    /// [`check`](Self::check) and [`check_against`](Self::check_against).
     pub fn new(base: Offset, region: R, entries: usize) -> Self {
         TimeIndex { base, table: Table::new(region, entries) }
     }
@@ -118,12 +118,6 @@ impl<R: Region> TimeIndex<R> {
     /// Returns the contents of the `.timeindex` file, without padding.
     pub fn to_bytes(&self) -> Vec<u8> {
         self.table.to_bytes()
-    }
-
-    /// Returns the total size of the entries in bytes, which is the file length after trimming.
-    #[doc(hidden)]
-    pub fn valid_len(&self) -> usize {
-        self.entries() * ENTRY_LEN
     }
 
     /// Returns the last entry, or (`None`, base offset) if the index is empty.
@@ -261,14 +255,6 @@ impl<R: Region> TimeIndex<R> {
     /// Source: Kafka `TimeIndex.truncate`.
     pub fn clear(&self) {
         self.table.truncate(0);
-    }
-
-    /// Zeroes the region after the last entry, skipping words that are already zero.
-    ///
-    /// Use this on a file written by another program. It reads the entire unused part of the region.
-    #[doc(hidden)]
-    pub fn zero_behind(&self) {
-        self.table.zero_behind();
     }
 
     /// Runs Kafka's sanity check.

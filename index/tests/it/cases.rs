@@ -76,16 +76,16 @@ fn batch_entry_is_keyed_by_its_last_offset() {
 }
 
 #[test]
-fn valid_len_excludes_padding() {
+fn bytes_exclude_padding() {
     let offsets = offset_index(0, 1_310_720);
     offsets.append(Offset::new(5), 5000).unwrap();
     offsets.append(Offset::new(10), 10_000).unwrap();
-    assert_eq!(offsets.valid_len(), 16);
+    assert_eq!(offsets.to_bytes().len(), 16);
     let times = time_index(0, 873_813);
     for n in [5, 10, 11] {
         times.maybe_append(Some(Timestamp::new(1000 + n)), Offset::new(n), n == 11).unwrap();
     }
-    assert_eq!(times.valid_len(), 36);
+    assert_eq!(times.to_bytes().len(), 36);
 }
 
 #[test]
@@ -124,7 +124,6 @@ fn partial_entry_is_corrupt_and_never_read() {
     assert_eq!(offsets.lookup(Offset::new(i64::MAX)), at(10, 10_000));
     assert!(matches!(offsets.append(Offset::new(11), 11_000), Err(IndexError::Full { .. })));
     let longer = resized(&offsets, 80);
-    longer.zero_behind();
     longer.append(Offset::new(15), 15_000).unwrap();
     assert_eq!(longer.region().to_bytes()[16..24], [0, 0, 0, 15, 0, 0, 0x3a, 0x98]);
     assert_eq!(longer.region().to_bytes()[24..], [0; 56]);

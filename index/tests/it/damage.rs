@@ -126,7 +126,7 @@ proptest! {
         let target_offset = Offset::new(target);
 
         let index = OffsetIndex::new(base, MemoryRegion::from_bytes(&bytes), entries);
-        let valid = index.valid_len();
+        let valid = index.to_bytes().len();
         prop_assert!(valid <= bytes.len());
         index.lookup(target_offset);
         index.upper_bound(position, size);
@@ -136,7 +136,6 @@ proptest! {
         prop_assert_eq!(&index.region().to_bytes(), &bytes, "reads must not modify the index");
         let _ = index.append(target_offset, position);
         index.truncate_to(target_offset);
-        index.zero_behind();
 
         let index = TimeIndex::new(base, MemoryRegion::from_bytes(&bytes), entries);
         index.lookup(Timestamp::new(target));
@@ -146,6 +145,5 @@ proptest! {
         prop_assert_eq!(&index.region().to_bytes(), &bytes, "reads must not modify the index");
         let _ = index.maybe_append(Timestamp::from_raw(size as i64), target_offset, true);
         index.truncate_to(target_offset);
-        index.zero_behind();
     }
 }

@@ -24,8 +24,6 @@ enum Step {
     Clear,
     /// Trims to the entries and extends again.
     Trim,
-    /// Reopens the index with this padding, then zeroes the padding.
-    ReopenOver(u8),
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -35,16 +33,15 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (-5_i64..200).prop_map(Step::TruncateTo),
         1 => Just(Step::Clear),
         1 => Just(Step::Trim),
-        1 => any::<u8>().prop_map(Step::ReopenOver),
     ];
     proptest::collection::vec(step, 0..120)
 }
 
 /// The first `valid` bytes of a region, then `fill` up to `len`.
-fn refilled(region: &MemoryRegion, valid: usize, len: usize, fill: u8) -> MemoryRegion {
+fn padded(region: &MemoryRegion, valid: usize, len: usize) -> MemoryRegion {
     let mut bytes = region.to_bytes();
     bytes.truncate(valid);
-    bytes.resize(len, fill);
+    bytes.resize(len, 0);
     MemoryRegion::from_bytes(&bytes)
 }
 
@@ -80,23 +77,18 @@ proptest! {
                     map.clear();
                 }
                 Step::Trim => {
-                    let trimmed = refilled(index.region(), index.valid_len(), index.valid_len(), 0);
+                    let trimmed = padded(index.region(), index.to_bytes().len(), index.to_bytes().len());
                     let trimmed = OffsetIndex::new(Offset::new(BASE), trimmed, usize::MAX);
                     prop_assert_eq!(trimmed.entries(), map.len());
                     prop_assert!(trimmed.is_full());
-                    let longer = refilled(trimmed.region(), trimmed.valid_len(), ROOM * 8, 0);
+                    let longer = padded(trimmed.region(), trimmed.to_bytes().len(), ROOM * 8);
                     index = OffsetIndex::new(Offset::new(BASE), longer, trimmed.entries());
-                }
-                Step::ReopenOver(fill) => {
-                    let stale = refilled(index.region(), index.valid_len(), ROOM * 8, fill);
-                    index = OffsetIndex::new(Offset::new(BASE), stale, map.len());
-                    index.zero_behind();
                 }
             }
             prop_assert_eq!(index.entries(), map.len());
             prop_assert_eq!(index.is_full(), map.len() == ROOM);
             prop_assert_eq!(index.last_offset().get(), map.last_key_value().map_or(BASE, |(&offset, _)| offset));
-            prop_assert!(padding_is_zero(index.region(), index.valid_len()));
+            prop_assert!(padding_is_zero(index.region(), index.to_bytes().len()));
             prop_assert_eq!(index.check_against(u64::from(u32::MAX)), Ok(()));
         }
         for target in BASE - 2..BASE + 40 * 9 {
@@ -144,21 +136,16 @@ proptest! {
                     map.clear();
                 }
                 Step::Trim => {
-                    let trimmed = refilled(index.region(), index.valid_len(), index.valid_len(), 0);
+                    let trimmed = padded(index.region(), index.to_bytes().len(), index.to_bytes().len());
                     let trimmed = TimeIndex::new(Offset::new(BASE), trimmed, usize::MAX);
                     prop_assert_eq!(trimmed.entries(), map.len());
-                    let longer = refilled(trimmed.region(), trimmed.valid_len(), ROOM * 12, 0);
+                    let longer = padded(trimmed.region(), trimmed.to_bytes().len(), ROOM * 12);
                     index = TimeIndex::new(Offset::new(BASE), longer, trimmed.entries());
-                }
-                Step::ReopenOver(fill) => {
-                    let stale = refilled(index.region(), index.valid_len(), ROOM * 12, fill);
-                    index = TimeIndex::new(Offset::new(BASE), stale, map.len());
-                    index.zero_behind();
                 }
             }
             let last = map.last_key_value().map_or(when(-1, BASE), |(&time, &offset)| when(time, offset));
             prop_assert_eq!((index.entries(), index.last_entry()), (map.len(), last));
-            prop_assert!(padding_is_zero(index.region(), index.valid_len()));
+            prop_assert!(padding_is_zero(index.region(), index.to_bytes().len()));
             prop_assert_eq!(index.check_against(Offset::new(i64::MAX)), Ok(()));
         }
         for target in -2..40 * 50 {

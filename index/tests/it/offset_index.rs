@@ -128,8 +128,8 @@ fn upper_bound_does_not_overflow() {
 #[test]
 fn reopened_trimmed_index_is_full_and_keeps_its_entries() {
     let index = filled(45, 30, &[(51, 0), (52, 1)]);
-    assert_eq!(index.valid_len(), 16);
-    let trimmed = resized(&index, index.valid_len());
+    assert_eq!(index.to_bytes().len(), 16);
+    let trimmed = resized(&index, index.to_bytes().len());
     let reopened = OffsetIndex::new(
         Offset::new(45),
         MemoryRegion::from_bytes(&trimmed.region().to_bytes()),
@@ -281,13 +281,11 @@ fn truncation_zeroes_the_entries_it_drops() {
 }
 
 #[test]
-fn stale_bytes_after_the_entries_can_be_zeroed() {
+fn stale_bytes_after_the_entries_are_ignored() {
     let mut bytes = filled(45, 3, &[(50, 1), (60, 2), (70, 3)]).region().to_bytes();
     bytes.extend([9, 9]);
     let index = OffsetIndex::new(Offset::new(45), MemoryRegion::from_bytes(&bytes), 1);
     assert_eq!(index.lookup(Offset::new(99)), at(50, 1));
-    index.zero_behind();
-    assert_eq!(index.region().to_bytes()[..24], [&bytes[..8], &[0; 16]].concat());
     assert_eq!(index.entries(), 1);
 }
 

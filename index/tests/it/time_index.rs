@@ -191,7 +191,7 @@ fn truncation_drops_all_entries_of_equal_offsets() {
         let copy = resized_time(&index, 360);
         copy.truncate_to(Offset::new(target));
         assert_eq!((copy.entries(), copy.last_entry()), (entries, last), "{target}");
-        let kept = copy.valid_len();
+        let kept = copy.to_bytes().len();
         assert!(copy.region().to_bytes()[kept..].iter().all(|&byte| byte == 0));
     };
     keep(71, 5, when(5, 70));
@@ -233,7 +233,7 @@ fn warm_section_matches_a_linear_search() {
 #[test]
 fn trimmed_file_is_reopened_with_all_its_entries() {
     let index = with(4);
-    let trimmed = resized_time(&index, index.valid_len());
+    let trimmed = resized_time(&index, index.to_bytes().len());
     let bytes = trimmed.region().to_bytes();
     let reopened =
         TimeIndex::new(Offset::new(45), MemoryRegion::from_bytes(&bytes), entries_in(bytes.len() as u64, 12));
