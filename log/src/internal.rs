@@ -30,7 +30,7 @@ pub mod inspect {
     pub use crate::inspect::read_only::lone::{
         has_own_checkpoint, has_standalone_log, is_lone_log, own_cleaned_end,
     };
-    pub use crate::inspect::read_only::losses::{Loss, LossKind, is_claimed};
+    pub use crate::inspect::read_only::losses::{Loss, LossKind};
     pub use crate::inspect::read_only::offloaded::{
         deleted_before, offloaded_warning, stored_deletion, stored_log_start,
     };

@@ -424,15 +424,6 @@ pub(crate) fn check_last_batch(
     }
 }
 
-/// Returns whether the manifest of the store around `folder` has exactly this claim about a segment.
-pub fn is_claimed(backend: &dyn Backend, folder: &Path, segment: &SegmentClaim) -> bool {
-    let Some((root, partition)) = locate(folder) else { return false };
-    let Ok(snapshot) = DirSnapshot::load(backend, &root) else { return false };
-
-    let segments = snapshot.claim(&partition).and_then(|claim| claim.segments.as_ref());
-    segments.is_some_and(|segments| segments.contains(segment))
-}
-
 /// Returns the start of the oldest leader epoch. Every writer advances it with the log start offset.
 pub(crate) fn first_epoch_start(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset>> {
     let bytes = file_limits::CHECKPOINT.read(backend.names(), &folder.join(LEADER_EPOCHS))?;

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use kseg_format::{BatchHeader, LeaderEpoch, Offset, Timestamp};
 use kseg_log::internal::files::{EPOCH_JUMP_MAX, LogState, SegmentClaim, UnsyncedRoll};
-use kseg_log::internal::inspect::is_closed_dir;
-use kseg_log::internal::inspect::{BufferedFile, Result, field, is_claimed};
+use kseg_log::internal::inspect::journal::locate;
+use kseg_log::internal::inspect::{BufferedFile, DirSnapshot, Result, field, is_closed_dir};
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use super::{Walk, may_have_torn_offset, span, width};
@@ -86,9 +86,13 @@ impl Walk<'_> {
 
     /// Returns whether a store's manifest shows that the segment ended at the offset `end` at the current position.
     fn was_flushed_at(&self, end: i64) -> bool {
-        let claim =
+        let Some((root, partition)) = self.scanner.path().parent().and_then(locate) else { return false };
+        let Ok(snapshot) = DirSnapshot::load(self.backend, &root) else { return false };
+
+        let segment =
             SegmentClaim { offsets: Offset::new(self.base)..Offset::new(end), size: self.scanner.position };
-        self.scanner.path().parent().is_some_and(|folder| is_claimed(self.backend, folder, &claim))
+        let segments = snapshot.claim(&partition).and_then(|claim| claim.segments.as_ref());
+        segments.is_some_and(|segments| segments.contains(&segment))
     }
 
     /// Returns whether a snapshot or the last time index entry shows that the batch ended at `end`.
