@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use kseg_io_backends::StdBackend;
 use kseg_log::config::ConfigSources;
 use kseg_log::directory::DirKind;
-use kseg_log::internal::inspect::{DirSnapshot, has_own_checkpoint};
+use kseg_log::internal::inspect::{DirSnapshot, FolderState, has_own_checkpoint};
 use kseg_log::read::{ReadError, ReadEvent, ReadWarning};
 use kseg_log::{LogReader, TopicPartition};
 
@@ -98,7 +98,16 @@ pub(crate) fn missing_folders(
     selected: impl Fn(&TopicPartition) -> bool,
 ) -> Result<Vec<Change>> {
     let disk = StdBackend::new();
-    let missing = DirSnapshot::load(&disk, root)?.missing_folders(&disk)?;
+    let snapshot = DirSnapshot::load(&disk, root)?.infer_if_store(&disk)?;
+    let folders = snapshot.folders().map_err(kseg_log::Error::from)?;
+    let mut missing = snapshot.checkpointed_without_folder(&folders);
+
+    for folder in folders.into_iter().filter(|folder| folder.state == FolderState::Lost) {
+        let loss = snapshot.partition_losses(&disk, &folder.partition)?.pop();
+        let end = loss.and(snapshot.durable_end(&folder.partition));
+        missing.extend(end.map(|end| (folder.partition, end)));
+    }
+
     // A newer Kafka may have given a folder a name that this release does not know.
     if missing.is_empty() || newer_node(root, &ConfigSources::default()).is_some() {
         return Ok(Vec::new());

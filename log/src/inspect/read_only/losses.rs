@@ -24,7 +24,7 @@ use super::layout::{Layout, SegmentFile};
 use super::left_over::take_left_over;
 use super::offloaded::deleted_before;
 use super::scanner::Scanner;
-use super::snapshot::{DirSnapshot, FolderState, LOADS, Stamp};
+use super::snapshot::{DirSnapshot, LOADS, Stamp};
 use crate::error::{Error, Result};
 use crate::file_limits;
 use crate::files::config::topics_file::Topics;
@@ -468,20 +468,6 @@ impl DirSnapshot {
             }
             Ok(losses)
         })
-    }
-
-    /// Returns the partitions that had records and have no folder, with the offsets that they had reached.
-    pub fn missing_folders(&self, backend: &dyn Backend) -> Result<Vec<(TopicPartition, Offset)>> {
-        let snapshot = self.clone().infer_if_store(backend)?;
-        let folders = snapshot.folders()?;
-        let mut missing = snapshot.checkpointed_without_folder(&folders);
-
-        for folder in folders.into_iter().filter(|folder| folder.state == FolderState::Lost) {
-            let loss = snapshot.partition_losses(backend, &folder.partition)?.pop();
-            let end = loss.and(snapshot.durable_end(&folder.partition));
-            missing.extend(end.map(|end| (folder.partition, end)));
-        }
-        Ok(missing)
     }
 
     /// Fails if the last durable batch of a partition has other offsets than it was written with. No checksum covers them,
