@@ -61,7 +61,7 @@ pub(super) fn run(work: &CleanCommand<'_>, stop: &StopSignal) -> Result<bool> {
             let after = FolderStamps::of(&disk, &folder);
             // Any concurrent change may have caused a failure.
             if attempt < MAX_ATTEMPTS
-                && (if out.failed { before != after } else { !before.keeps_segments(&after) })
+                && (if out.failed { before != after } else { !keeps_segments(&before, &after) })
             {
                 again.push(partition);
             } else {
@@ -77,6 +77,12 @@ pub(super) fn run(work: &CleanCommand<'_>, stop: &StopSignal) -> Result<bool> {
     }
     outputs.into_values().for_each(|out| all.extend(out));
     all.print()
+}
+
+/// Returns whether no `.log` file was deleted, replaced or truncated between the two listings.
+fn keeps_segments(before: &FolderStamps, after: &FolderStamps) -> bool {
+    let mut logs = before.0.iter().filter(|(name, _)| name.as_encoded_bytes().ends_with(b".log"));
+    logs.all(|(name, stamp)| stamp.is_continued_by(&after.get(name)))
 }
 
 /// The data directory, opened on a backend that leaves it untouched.

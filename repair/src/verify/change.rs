@@ -11,13 +11,15 @@
 //! These are an empty snapshot of the active segment, a missing time index or abort entry for records above the checkpointed high
 //! watermark, and an unexplained gap before the `.cleaned` file that the cleaner is writing.
 
+use std::ffi::OsString;
+
 use kseg_format::checkpoint::checkpoint_files::{
     CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS,
 };
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{Offset, TopicPartition};
 use kseg_log::internal::files::{Condition, TopicClaim};
-use kseg_log::internal::inspect::{DirSnapshot, FolderStamps};
+use kseg_log::internal::inspect::{DirSnapshot, FolderStamps, Stamp};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::problem::Problem;
@@ -32,6 +34,24 @@ pub(super) struct Change<'a> {
 
 fn file_of(finding: &Finding) -> Option<FileName> {
     parse_file_name(finding.path.file_name()?.to_str()?)
+}
+
+/// Returns the files of the segment at `base`, and the base offset of the next one.
+fn segment_at(stamps: &FolderStamps, base: Offset) -> (Vec<(FileName, Stamp)>, Option<Offset>) {
+    let from = OsString::from(format!("{:020}", base.get()));
+    let mut files =
+        stamps.0.range(from..).filter_map(|(name, stamp)| Some((parse_file_name(name.to_str()?)?, *stamp)));
+
+    let own = files.clone().take_while(|(file, _)| file.offset == base).collect();
+    let next = files
+        .find(|(file, _)| file.offset > base && (file.kind, file.suffix) == (FileKind::Log, Suffix::None));
+    (own, next.map(|(file, _)| file.offset))
+}
+
+/// Returns the base offset of the segment that the cleaner is writing.
+fn being_cleaned(stamps: &FolderStamps) -> Option<Offset> {
+    let mut files = stamps.0.keys().filter_map(|name| parse_file_name(name.to_str()?));
+    files.rfind(|file| file.suffix == Suffix::Cleaned).map(|file| file.offset)
 }
 
 /// A snapshot is empty from its creation until its write, or until its removal on a full disk.
@@ -77,12 +97,12 @@ impl Change<'_> {
 
         // Appends to the active segment do not change the batches that were read.
         let log = file_name(file.offset, FileKind::Log, Suffix::None);
-        let segment = before.segment(file.offset);
+        let segment = segment_at(before, file.offset);
         let is_about_batch = file.kind == FileKind::Log
             && !is_comparison(finding)
             && !matches!(finding.problem, Problem::TornTail | Problem::PreallocTail);
         let was_extended = segment.1.is_none() && before.get(&log).is_continued_by(&after.get(&log));
-        segment == after.segment(file.offset) || (is_about_batch && was_extended)
+        segment == segment_at(after, file.offset) || (is_about_batch && was_extended)
     }
 
     /// Returns whether the checkpoints still describe the same log. Its end may have grown.
@@ -113,7 +133,7 @@ impl Change<'_> {
             Problem::Snapshot => is_active && is_empty_snapshot(finding),
             // The cleaner replaces groups of segments in ascending order, and updates its checkpoint after the last.
             Problem::OffsetGap if finding.severity < Severity::Error => {
-                self.stamps.iter().filter_map(|stamps| stamps.being_cleaned()).any(|base| end <= Some(base))
+                self.stamps.into_iter().filter_map(being_cleaned).any(|base| end <= Some(base))
             }
             _ => false,
         }

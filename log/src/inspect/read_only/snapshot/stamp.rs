@@ -6,9 +6,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kseg_format::Offset;
 use kseg_io_backends::{Backend, Entry, IoError, Stat};
-use kseg_segment::{FileKind, FileName, Suffix, parse_file_name};
 
 use crate::sync::env;
 
@@ -77,28 +75,9 @@ impl PartialEq for Stamp {
 
 /// The stamps of the files in a folder, by name.
 #[derive(Debug, Default, PartialEq)]
-pub struct FolderStamps(pub(crate) BTreeMap<OsString, Stamp>);
+pub struct FolderStamps(pub BTreeMap<OsString, Stamp>);
 
 impl FolderStamps {
-    /// Returns the files of the segment at `base`, and the base offset of the next one.
-    pub fn segment(&self, base: Offset) -> (Vec<(FileName, Stamp)>, Option<Offset>) {
-        let from = OsString::from(format!("{:020}", base.get()));
-        let mut files =
-            self.0.range(from..).filter_map(|(name, stamp)| Some((parse_file_name(name.to_str()?)?, *stamp)));
-
-        let own = files.clone().take_while(|(file, _)| file.offset == base).collect();
-        let next = files.find(|(file, _)| {
-            file.offset > base && (file.kind, file.suffix) == (FileKind::Log, Suffix::None)
-        });
-        (own, next.map(|(file, _)| file.offset))
-    }
-
-    /// Returns the base offset of the segment that the cleaner is writing.
-    pub fn being_cleaned(&self) -> Option<Offset> {
-        let mut files = self.0.keys().filter_map(|name| parse_file_name(name.to_str()?));
-        files.rfind(|file| file.suffix == Suffix::Cleaned).map(|file| file.offset)
-    }
-
     /// Lists `dir`, and returns its entries with their stamps.
     pub fn list(backend: &dyn Backend, dir: &Path) -> Result<(Vec<Entry>, FolderStamps), IoError> {
         let entries = backend.names().list(dir)?;
@@ -117,12 +96,6 @@ impl FolderStamps {
     pub fn of(backend: &dyn Backend, dir: &Path) -> FolderStamps {
         let names = backend.names().list_names(dir).unwrap_or_default();
         FolderStamps::of_entries(backend, dir, &names)
-    }
-
-    /// Returns whether no `.log` file was deleted, replaced or truncated before the `later` stamps were taken.
-    pub fn keeps_segments(&self, later: &FolderStamps) -> bool {
-        let mut logs = self.0.iter().filter(|(name, _)| name.as_encoded_bytes().ends_with(b".log"));
-        logs.all(|(name, stamp)| stamp.is_continued_by(&later.get(name)))
     }
 
     pub fn get(&self, name: impl Into<OsString>) -> Stamp {
