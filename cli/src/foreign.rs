@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use kseg_format::BatchHeader;
-use kseg_log::internal::inspect::is_redpanda_name;
+use kseg_repair::internal::single_file::is_redpanda_name;
 
 use crate::error::{Error, Result};
 use crate::ui;

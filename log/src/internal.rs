@@ -25,7 +25,7 @@ pub mod inspect {
         journal_version, judge_gap, layout, topic_id, valid_end,
     };
     pub use crate::inspect::read_only::journal::{Backlog, only_in_journal};
-    pub use crate::inspect::read_only::layout::{SegmentFile, is_redpanda_name};
+    pub use crate::inspect::read_only::layout::SegmentFile;
     pub use crate::inspect::read_only::left_over::{LEFT_OVER, left_over_in, take_left_over};
     pub use crate::inspect::read_only::lone::{
         has_own_checkpoint, has_standalone_log, is_lone_log, own_cleaned_end,

@@ -22,6 +22,7 @@ pub use super::side_files::{
     FIRST_ENTRY_LINE, checkpoint, epoch_entries, metadata, misnamed, partition_metadata, producers,
 };
 use super::transactions::{Transactions, TxnEntry};
+pub use super::verifier::is_redpanda_name;
 use super::walk::{Item, Walk, span};
 
 /// A part of a file of batches.

@@ -12,9 +12,7 @@ use kseg_log::LogDir;
 use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::directory::{DirContents, DirKind, REMOTE_LOG_INDEX_CACHE, parse_dir_name};
 use kseg_log::internal::files::CHECKPOINTS;
-use kseg_log::internal::inspect::{
-    BufferedFile, DirSnapshot, FolderState, LOADS, Stamp, has_own_checkpoint, is_redpanda_name,
-};
+use kseg_log::internal::inspect::{BufferedFile, DirSnapshot, FolderState, LOADS, Stamp, has_own_checkpoint};
 use kseg_log::internal::own_files::PENDING;
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
@@ -419,6 +417,13 @@ fn foreign_format(backend: &dyn Backend, path: &Path, name: &str) -> Result<Opti
 
     let has_header = BufferedFile::open(backend, path)?.header(0)?.is_some();
     Ok((!has_header).then_some("not a Kafka segment: it has no record batches, and is not named after an offset; segments are in the partition folders of log.dirs"))
+}
+
+/// Returns whether a file is named like one of a segment of Redpanda, such as `0-1-v1.log`.
+pub fn is_redpanda_name(name: &str) -> bool {
+    let stem = name.split('.').next().unwrap_or_default();
+    let is_number = |text: &str| text.parse::<u64>().is_ok();
+    matches!(Vec::from_iter(stem.split('-'))[..], [offset, term, "v1"] if is_number(offset) && is_number(term))
 }
 
 fn is_log(file: &Entry) -> bool {

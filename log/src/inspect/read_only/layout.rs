@@ -385,10 +385,3 @@ impl Listing {
         SwapOutcome::read(backend, dir, files, lists)
     }
 }
-
-/// Returns whether a file is named like one of a segment of Redpanda, such as `0-1-v1.log`.
-pub fn is_redpanda_name(name: &str) -> bool {
-    let stem = name.split('.').next().unwrap_or_default();
-    let is_number = |text: &str| text.parse::<u64>().is_ok();
-    matches!(Vec::from_iter(stem.split('-'))[..], [offset, term, "v1"] if is_number(offset) && is_number(term))
-}
