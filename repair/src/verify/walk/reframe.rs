@@ -36,9 +36,7 @@ impl Walk<'_> {
             return self.skip_newer(newer);
         }
 
-        let claims = self.scanner.claims()?;
-        let found = self.scanner.resume(&claims)?;
-        let Claims { header, end: declared, offsets: claimed } = claims;
+        let (Claims { header, end: declared, offsets: claimed }, found) = self.scanner.resume()?;
         // A record can contain a batch, so the search leaves out the bytes that a known header claims.
         let unclaimed = header.map_or(start + 1, |_| declared)..found.unwrap_or(size);
         let found = self.find_newer(unclaimed)?.or(found);

@@ -82,8 +82,7 @@ impl Scanner {
     /// Moves to the first real batch after the invalid one, and returns its position.
     pub(crate) fn skip_damage(&mut self) -> Result<Option<u64>> {
         loop {
-            let claims = self.claims()?;
-            let Some(next) = self.resume(&claims)? else { return Ok(None) };
+            let (_, Some(next)) = self.resume()? else { return Ok(None) };
             self.position = next;
             if self.checked(next)?.is_some() {
                 return Ok(Some(next));
@@ -138,7 +137,7 @@ impl Scanner {
         }
     }
 
-    pub fn claims(&mut self) -> Result<Claims> {
+    fn claims(&mut self) -> Result<Claims> {
         let bytes = self.file.bytes(self.position, BatchHeader::MAX_LEN)?;
         let (header, length) = (BatchHeader::read(bytes).ok(), u32::from_be_bytes(field(bytes, LENGTH)));
         let offsets = header
@@ -148,8 +147,14 @@ impl Scanner {
         Ok(Claims { header, end: self.position + LOG_OVERHEAD as u64 + u64::from(length), offsets })
     }
 
-    /// Returns the position of the next batch.
-    pub fn resume(&mut self, claims: &Claims) -> Result<Option<u64>> {
+    /// Returns the claims of the invalid batch at the current position, and the position of the next batch.
+    pub fn resume(&mut self) -> Result<(Claims, Option<u64>)> {
+        let claims = self.claims()?;
+        let next = self.find_next(&claims)?;
+        Ok((claims, next))
+    }
+
+    fn find_next(&mut self, claims: &Claims) -> Result<Option<u64>> {
         let (header, declared) = (claims.header, self.position..claims.end);
         let claimed_end = claims.offsets.as_ref().map(|offsets| offsets.end);
         let follower = self.candidate(declared.end)?.map(|next| span(&next).start);
