@@ -55,24 +55,13 @@ pub enum Step {
 }
 
 /// A failure to read the batch at a scanner's position.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
 pub enum ScanError {
     /// The file could not be read.
-    Io(IoError),
+    Io(#[from] IoError),
     /// The bytes are not a valid batch.
-    Decode(DecodeError),
-}
-
-impl From<IoError> for ScanError {
-    fn from(error: IoError) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl From<DecodeError> for ScanError {
-    fn from(error: DecodeError) -> Self {
-        Self::Decode(error)
-    }
+    Decode(#[from] DecodeError),
 }
 
 /// A position in a `.log` file.
