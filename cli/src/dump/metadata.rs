@@ -142,7 +142,7 @@ pub(super) fn dump_snapshot(path: &Path, end: Option<Offset>, report: &mut Repor
 /// Opens a file and returns it with its size.
 fn open(path: &Path) -> Result<(BufferedFile, u64)> {
     let file = open_file(path)?;
-    let len = file.size();
+    let len = file.size;
     if len > SIZE_MAX {
         return Err(Error::invalid(
             path,

@@ -17,7 +17,7 @@ use crate::source::Located;
 
 /// Dumps a file of batches. `base` is the offset in its name.
 pub(super) fn batches(path: &Path, base: Option<Offset>, records: bool, report: &mut Report) -> Result<()> {
-    report.named(path, base, open_file(path)?.size())?;
+    report.named(path, base, open_file(path)?.size)?;
     let mut scratch = Vec::new();
     single_file::batches(&StdBackend::new(), path, base, records, |part| match part {
         Part::Finding(finding, offset) => report.finding(&finding, Some(offset)),
@@ -44,7 +44,7 @@ pub(super) fn batches(path: &Path, base: Option<Offset>, records: bool, report: 
 /// Dumps an offset, time or transaction index.
 pub(super) fn index(path: &Path, kind: FileKind, base: Option<Offset>, report: &mut Report) -> Result<()> {
     let mut file = open_file(path)?;
-    report.named(path, base, file.size())?;
+    report.named(path, base, file.size)?;
     let base = base.unwrap_or(Offset::ZERO);
     let IndexCheck { findings, end, log_error } = single_file::index(&StdBackend::new(), path, kind, base);
     let padded = findings.iter().any(|f| matches!(f.problem, Problem::IndexPadding | Problem::TimePadding));

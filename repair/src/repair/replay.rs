@@ -316,7 +316,7 @@ impl<'a> Replay<'a> {
             }
             // Compaction can leave unused offsets around a marker.
             let is_one_marker =
-                hole.bytes.end - hole.bytes.start == MARKER_BYTES as u64 && hole.bytes.end < file.size();
+                hole.bytes.end - hole.bytes.start == MARKER_BYTES as u64 && hole.bytes.end < file.size;
             if restored.is_none() && (start.next() == end || is_one_marker) {
                 let damaged = file.bytes(hole.bytes.start, MARKER_BYTES)?;
                 let stored = Offset::new(i64::from_be_bytes(field(damaged, 0)));

@@ -108,7 +108,7 @@ impl<'a> Walk<'a> {
     }
 
     pub(crate) fn size(&self) -> u64 {
-        self.scanner.end()
+        self.scanner.file.size
     }
 
     pub(crate) fn bytes(&mut self, position: u64, len: usize) -> Result<&[u8]> {

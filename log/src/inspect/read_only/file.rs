@@ -69,7 +69,7 @@ impl BufferedFile {
     }
 
     /// Returns the size of the file when it was opened. Reads stop there.
-    pub fn size(&self) -> u64 {
+    pub(super) fn size(&self) -> u64 {
         self.size
     }
 

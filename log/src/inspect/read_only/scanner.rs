@@ -101,8 +101,8 @@ impl Scanner {
     }
 
     /// Returns the size of the file when it was opened.
-    pub fn end(&self) -> u64 {
-        self.file.size()
+    pub(super) fn end(&self) -> u64 {
+        self.file.size
     }
 
     /// Moves to the batch that starts at `position`.
@@ -167,22 +167,17 @@ impl Scanner {
         }
     }
 
-    /// Returns the unverified bytes of the current batch.
-    pub(crate) fn bytes(&mut self, header: &BatchHeader) -> Result<&[u8], IoError> {
-        self.file.bytes(self.position, header.size())
-    }
-
     /// Returns up to `len` bytes at any position.
     pub(crate) fn bytes_at(&mut self, position: u64, len: usize) -> Result<&[u8], IoError> {
         self.file.bytes(position, len)
     }
 
     /// Returns the current batch after verifying its checksum.
-    pub fn batch(&mut self, header: &BatchHeader) -> Result<CheckedBatch<'_>, ScanError> {
+    pub(super) fn batch(&mut self, header: &BatchHeader) -> Result<CheckedBatch<'_>, ScanError> {
         if header.size() > UNVERIFIED_MAX {
             self.verify_in_pieces(self.position, header)?;
         }
-        Ok(Batch::parse(self.bytes(header)?)?.verify()?)
+        Ok(Batch::parse(self.file.bytes(self.position, header.size())?)?.verify()?)
     }
 
     /// Verifies the checksum of the batch at `at` without buffering all of it.

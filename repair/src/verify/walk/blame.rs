@@ -131,7 +131,7 @@ impl Walk<'_> {
         const ENTRY_LEN: u64 = 12;
 
         let mut index = BufferedFile::open(self.backend, &self.sibling(self.base, FileKind::TimeIndex))?;
-        let len = index.data_end()?.next_multiple_of(ENTRY_LEN).min(index.size() / ENTRY_LEN * ENTRY_LEN);
+        let len = index.data_end()?.next_multiple_of(ENTRY_LEN).min(index.size / ENTRY_LEN * ENTRY_LEN);
         let Some(position) = len.checked_sub(ENTRY_LEN) else { return Ok((-1, self.base)) };
 
         let entry = index.bytes(position, ENTRY_LEN as usize)?;
@@ -183,7 +183,7 @@ impl Walk<'_> {
             }
 
             position += header.size() as u64;
-            if position == file.size() {
+            if position == file.size {
                 base = span(&header).end;
                 position = 0;
             }
