@@ -54,7 +54,7 @@ pub mod inspect {
     }
 
     pub mod gap {
-        pub use crate::inspect::gap::{Gap, GapStatus, Marks, is_local, is_uncompacted, judge_start};
+        pub use crate::inspect::gap::{Gap, GapStatus, Marks, is_uncompacted, judge_start};
     }
 
     pub mod gaps {

@@ -32,6 +32,7 @@
 //! - `cat` checks only the gaps between segments, and reads no transaction index or snapshot to do so.
 //! - A store's reader cannot warn. For a gap inside a segment or in an open log, it fails only if the topic never had a `cleanup.policy`.
 
+use std::borrow::Borrow;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -198,24 +199,20 @@ pub fn is_uncompacted(config: Option<&ConfigResolver>, id: &TopicPartition, chec
     id.topic == CLUSTER_METADATA_TOPIC || config.is_some_and(is_known)
 }
 
-/// Returns whether the configuration rules out that a partition has segments in remote storage.
-pub fn is_local(config: Option<&ConfigResolver>, id: &TopicPartition) -> bool {
-    config.is_some_and(|config| !config.partition(id).effective().remote_storage_enable)
-}
-
 /// Judges the offsets between a broker's checkpointed log `start` and the `first` segment.
 ///
 /// A broker checkpoints such a start only for a tiered partition. Before a clean shutdown, it can also lag behind retention.
-pub fn judge_start(
+pub fn judge_start<Config: Borrow<ConfigResolver>>(
     backend: &dyn Backend,
     data_dir: &Path,
+    id: &TopicPartition,
     start: Option<Offset>,
     first: Offset,
-    is_local: impl FnOnce() -> bool,
+    config: impl FnOnce() -> Option<Config>,
 ) -> Option<GapStatus> {
     let has = |name| matches!(backend.names().stat(&data_dir.join(name)), Ok(Some(_)));
     start.filter(|start| (Offset::ZERO..first).contains(start) && has(MetaProperties::FILE_NAME))?;
-    if !is_local() {
+    if config().is_none_or(|config| config.borrow().partition(id).effective().remote_storage_enable) {
         return Some(GapStatus::Explained);
     }
     let lost = GapStatus::Lost("the log start offset is before them in a topic that is not tiered");

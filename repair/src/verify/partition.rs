@@ -542,14 +542,10 @@ impl<'a> Partition<'a> {
             retired: if swapping { Some(from) } else { self.renamed.range(from..).next().copied() }
                 .map(Offset::new),
             by_log_start: self.key.as_ref().filter(|_| base.is_none()).and_then(|id| {
-                let is_local = || gap::is_local(self.directory.config(), id);
-                gap::judge_start(
-                    self.backend,
-                    self.directory.snapshot.root(),
-                    checkpoint(LOG_STARTS),
-                    end,
-                    is_local,
-                )
+                let root = self.directory.snapshot.root();
+                gap::judge_start(self.backend, root, id, checkpoint(LOG_STARTS), end, || {
+                    self.directory.config()
+                })
             }),
         };
         let segment_of = |offset: Offset| {

@@ -448,7 +448,7 @@ impl Partition {
     /// Judges the offsets between the checkpointed log start and the `first` segment.
     pub(super) fn judge_start(&self, first: Offset) -> Option<gap::GapStatus> {
         let ((parent, id), start) = (self.parent.as_ref()?, self.checkpoint(LOG_STARTS).ok()?);
-        gap::judge_start(&*self.backend, parent, start, first, || gap::is_local(self.config().as_ref(), id))
+        gap::judge_start(&*self.backend, parent, id, start, first, || self.config())
     }
 }
 
