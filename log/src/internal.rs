@@ -31,6 +31,7 @@ pub mod inspect {
         has_own_checkpoint, has_standalone_log, is_lone_log, own_cleaned_end,
     };
     pub use crate::inspect::read_only::losses::{Loss, LossKind};
+    pub use crate::inspect::read_only::newest::check_newest_only;
     pub use crate::inspect::read_only::offloaded::{
         deleted_before, offloaded_warning, stored_deletion, stored_log_start,
     };
@@ -65,10 +66,6 @@ pub mod inspect {
         pub use crate::inspect::read_only::journal::{
             Coverage, Damage, Missing, PendingFile, Summary, locate, valid_end,
         };
-    }
-
-    pub mod newest {
-        pub use crate::inspect::read_only::newest::{check_journal, check_partition};
     }
 }
 

@@ -42,7 +42,7 @@ use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Backend, IoError, Kind};
 use kseg_log::directory::parse_dir_name;
 use kseg_log::internal::files::StartFile;
-use kseg_log::internal::inspect::{deleted_before, newest};
+use kseg_log::internal::inspect::{check_newest_only, deleted_before};
 use kseg_log::internal::repair::{RepairDir, space_for_repair};
 use kseg_log::{LogDir, Result};
 use kseg_segment::FileKind;
@@ -104,7 +104,7 @@ pub fn repair_store_into(
     for _ in 0..2 {
         let mut plan = repair.plan(path)?;
         if accept == Accept::NewestOnly {
-            check_newest_only(&*backend, path, plan.steps())?;
+            check_newest_only(&*backend, path, &lost_offsets(plan.steps()))?;
         }
 
         let applied = plan.apply_pass();
@@ -118,17 +118,16 @@ pub fn repair_store_into(
     Ok(())
 }
 
-/// Fails if the `steps` of a repair give up more than the newest records of the store in `root`.
-fn check_newest_only(backend: &dyn Backend, root: &Path, steps: &[Step]) -> Result<()> {
-    newest::check_journal(backend, root)?;
-
+/// Returns the offsets that the `steps` of a repair give up, each with the folder of its partition.
+fn lost_offsets(steps: &[Step]) -> Vec<(&Path, &Range<Offset>)> {
+    let mut lost = Vec::new();
     for step in steps.iter().filter(|step| step.kind == StepKind::Lost) {
-        let Some(lost) = &step.offsets else { continue };
+        let Some(offsets) = &step.offsets else { continue };
         let is_file = step.path.extension().is_some_and(|extension| extension == "log");
         let folder = step.path.parent().filter(|_| is_file).unwrap_or(&step.path);
-        newest::check_partition(backend, root, folder, lost)?;
+        lost.push((folder, offsets));
     }
-    Ok(())
+    lost
 }
 
 /// Repairs a partition that `dir` has failed to open. The caller must keep others from opening it meanwhile.

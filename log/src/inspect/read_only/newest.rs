@@ -19,8 +19,14 @@ use super::snapshot::DirSnapshot;
 use crate::error::{Error, Result};
 use crate::files::parked;
 
-/// Fails if the journal of the copy in `root` has lost more than the ends of its files. The store must have no writer.
-pub fn check_journal(backend: &dyn Backend, root: &Path) -> Result<()> {
+/// Fails unless the copy in `root`, whose folders have `lost` these offsets, lacks only its newest records. It must have no writer.
+pub fn check_newest_only(backend: &dyn Backend, root: &Path, lost: &[(&Path, &Range<Offset>)]) -> Result<()> {
+    check_journal(backend, root)?;
+    lost.iter().try_for_each(|(folder, offsets)| check_partition(backend, root, folder, offsets))
+}
+
+/// Fails if the journal of the copy in `root` has lost more than the ends of its files.
+fn check_journal(backend: &dyn Backend, root: &Path) -> Result<()> {
     let snapshot = DirSnapshot::load(backend, root)?;
     if let Some(loss) = snapshot.journal_loss_without_manifest(backend)? {
         return Err(loss.into());
@@ -41,12 +47,7 @@ pub fn check_journal(backend: &dyn Backend, root: &Path) -> Result<()> {
 }
 
 /// Fails unless the `lost` offsets of the partition in `folder` are its newest ones, and are missing rather than damaged.
-pub fn check_partition(
-    backend: &dyn Backend,
-    root: &Path,
-    folder: &Path,
-    lost: &Range<Offset>,
-) -> Result<()> {
+fn check_partition(backend: &dyn Backend, root: &Path, folder: &Path, lost: &Range<Offset>) -> Result<()> {
     let refuse = |reason: &str| {
         let cause = format!("offsets {} to {} are lost, and {reason}", lost.start, lost.end.get() - 1);
         Err(refusal(folder, &cause))
