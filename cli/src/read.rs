@@ -37,7 +37,7 @@ pub(crate) fn inspect(dir: &Path) -> Result<LogReader, ReadError> {
 pub(crate) fn open_segment(path: &Path) -> Result<LogReader> {
     // This rejects a path that is not a regular file.
     open_file(path)?;
-    Ok(kseg_log::internal::inspect::open_copy(path, Arc::new(StdBackend::new()))?)
+    Ok(kseg_log::internal::inspect::open_segment(path, Arc::new(StdBackend::new()), true)?)
 }
 
 /// Returns the warning about the records before `local_start` that a store has left only in its archive.

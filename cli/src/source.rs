@@ -96,7 +96,7 @@ impl SelectedLog {
 
     pub(crate) fn open(&self) -> Result<LogReader, ReadError> {
         let mut reader = match &self.file {
-            Some(file) => inspect::open_segment(file, Arc::new(StdBackend::new()))?,
+            Some(file) => inspect::open_segment(file, Arc::new(StdBackend::new()), false)?,
             None => Log::open_read_only(self.path(), Arc::new(StdBackend::new()))?,
         };
         reader.defer_syncs();

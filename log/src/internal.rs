@@ -35,7 +35,7 @@ pub mod inspect {
     pub use crate::inspect::read_only::offloaded::{
         deleted_before, offloaded_warning, stored_deletion, stored_log_start,
     };
-    pub use crate::inspect::read_only::reader::{locate, open_cached, open_copy, open_segment, segments};
+    pub use crate::inspect::read_only::reader::{locate, open_cached, open_segment, segments};
     pub use crate::inspect::read_only::recut::split_last;
     pub use crate::inspect::read_only::runs::{BatchRuns, Run, memory_file};
     pub use crate::inspect::read_only::scanner::resync::{Claims, span, width};

@@ -54,14 +54,11 @@ pub fn open_cached(dir: &Path, backend: Arc<dyn Backend>, cache: &Arc<ReadCache>
 }
 
 /// Opens one `.log` file as if it were the only segment of a log.
-pub fn open_segment(path: &Path, backend: Arc<dyn Backend>) -> Result<LogReader> {
-    LogReader::open(Partition::single_file(path, backend))
-}
-
-/// Opens a `.log` file that may have been renamed. Every offset is a valid seek target.
-pub fn open_copy(path: &Path, backend: Arc<dyn Backend>) -> Result<LogReader> {
+///
+/// If it `is_copy`, it may have been renamed, and every offset is a valid seek target.
+pub fn open_segment(path: &Path, backend: Arc<dyn Backend>, is_copy: bool) -> Result<LogReader> {
     let mut partition = Partition::single_file(path, backend);
-    partition.is_copy = true;
+    partition.is_copy = is_copy;
     LogReader::open(partition)
 }
 
