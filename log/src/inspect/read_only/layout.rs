@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{Offset, Timestamp};
-use kseg_io_backends::{Backend, Kind};
+use kseg_io_backends::{Backend, Entry, Kind};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::event::{ReadError, ReadWarning, Result};
@@ -294,10 +294,11 @@ pub(super) struct Listing {
     has_pending: bool,
 }
 
-impl FromIterator<(String, u64)> for Listing {
-    fn from_iter<I: IntoIterator<Item = (String, u64)>>(files: I) -> Listing {
+impl Listing {
+    pub(super) fn of(entries: Vec<Entry>) -> Listing {
         let mut listing = Listing::default();
-        for (name, len) in files {
+        for Entry { name, len, .. } in entries.into_iter().filter(|entry| entry.kind == Kind::File) {
+            let Ok(name) = name.into_string() else { continue };
             if let Some(file) = parse_file_name(&name) {
                 // If two names parse to the same offset, the zero-padded one wins.
                 if !listing.files.contains_key(&file)
@@ -313,9 +314,7 @@ impl FromIterator<(String, u64)> for Listing {
         }
         listing
     }
-}
 
-impl Listing {
     /// Lists the directory until two listings agree, because one listing can miss a file that is being renamed.
     ///
     /// One listing is enough if the `folder` still has the settled stamp that it had before.
@@ -368,8 +367,7 @@ impl Listing {
         if !left_over.is_empty() && partition.stored_start().2.as_deref() != final_claim {
             entries.extend(left_over);
         }
-        let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
-        Ok(files.filter_map(|entry| Some((entry.name.into_string().ok()?, entry.len))).collect())
+        Ok(Listing::of(entries))
     }
 
     fn offsets(&self, kind: FileKind, suffix: Suffix) -> impl Iterator<Item = Offset> {

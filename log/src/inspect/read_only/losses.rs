@@ -12,15 +12,14 @@ use kseg_format::checkpoint::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS};
 use kseg_format::checkpoint::parse_epochs;
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_io_backends::Entry;
-use kseg_io_backends::{Backend, Kind};
+use kseg_io_backends::{Backend, Entry};
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use super::file::BufferedFile;
 use super::hints::seek_offset;
 use super::image::{end_after_damage, find_batch};
 use super::journal::{PendingFile, locate};
-use super::layout::{Layout, SegmentFile};
+use super::layout::{Layout, Listing, SegmentFile};
 use super::left_over::take_left_over;
 use super::offloaded::deleted_before;
 use super::scanner::Scanner;
@@ -149,10 +148,7 @@ fn layout_of(
     mut entries: Vec<Entry>,
 ) -> Result<Layout> {
     take_left_over(backend, folder, final_claim, &mut entries)?;
-
-    let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
-    let listing = files.filter_map(|entry| Some((entry.name.into_string().ok()?, entry.len))).collect();
-    Layout::of_listing(backend, folder, listing)
+    Layout::of_listing(backend, folder, Listing::of(entries))
 }
 
 /// Returns the entries that `topics` lacks or has changed. A changed retention limit would delete records.

@@ -9,7 +9,7 @@ use kseg_io_backends::Backend;
 use super::cursor::Cursor;
 use super::event::{ReadError, Result};
 use super::journal::check_needed_frame;
-use super::layout::{Layout, SegmentFile};
+use super::layout::{Layout, Listing, SegmentFile};
 use super::left_over::take_left_over;
 use super::partition::Partition;
 use super::{hints, search};
@@ -46,9 +46,7 @@ impl Survey {
         take_left_over(&*partition.backend, dir, final_claim.as_deref(), &mut files)
             .map_err(ReadError::Log)?;
 
-        let listing =
-            files.into_iter().filter_map(|file| Some((file.name.into_string().ok()?, file.len))).collect();
-        let mut layout = Layout::from_listing(&partition, listing)?;
+        let mut layout = Layout::from_listing(&partition, Listing::of(files))?;
         layout.stored_start = start.max(polled.deleted_before);
         layout.journalled = polled.journalled;
         layout.hidden = polled.hidden;
