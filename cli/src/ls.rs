@@ -112,16 +112,16 @@ fn list(
         for source in topic {
             scan.bar.inc(1);
             let Some(survey) = scan.check(survey(source))? else { continue };
-            for loss in survey.losses() {
+            for loss in &survey.losses {
                 scan.check(Err::<(), _>(ReadError::Log(loss.clone().into())))?;
             }
-            let offloaded = read::offloaded(source.path(), survey.start());
+            let offloaded = read::offloaded(source.path(), survey.start);
             if let Some(warning) = &offloaded {
                 scan.note(format_args!("{}: warning: {warning}", source.path().display()));
             }
             let start = match offloaded {
                 Some(ReadWarning::Offloaded { offsets, .. }) => offsets.start,
-                _ => survey.start(),
+                _ => survey.start,
             };
             let segments = survey.segments();
             let size = segments.iter().map(|segment| segment.size).sum();
@@ -152,7 +152,7 @@ fn list(
                     ("partition", Cell::Text(&source.partition.name)),
                     ("segments", Cell::Count(segments.len() as u64)),
                     ("start", Cell::Offset(Some(start))),
-                    ("end", Cell::Offset(active.map(|active| active.end.max(survey.start())))),
+                    ("end", Cell::Offset(active.map(|active| active.end.max(survey.start)))),
                     ("size", Cell::Size(size)),
                     ("first_ts", Cell::Time(first_ts)),
                     ("last_ts", Cell::Time(last_ts)),

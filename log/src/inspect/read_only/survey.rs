@@ -11,6 +11,7 @@ use super::event::{ReadError, Result};
 use super::journal::check_needed_frame;
 use super::layout::{Layout, Listing, SegmentFile};
 use super::left_over::take_left_over;
+use super::losses::Loss;
 use super::partition::Partition;
 use super::{hints, search};
 
@@ -19,6 +20,10 @@ use super::{hints, search};
 pub struct Survey {
     partition: Partition,
     layout: Layout,
+    /// The log start offset.
+    pub start: Offset,
+    /// The segments, and the ends of segments, that the partition has lost.
+    pub losses: Vec<Loss>,
 }
 
 /// The offset and time range of a segment.
@@ -40,7 +45,7 @@ impl Survey {
         backend: Arc<dyn Backend>,
         mut files: Vec<kseg_io_backends::Entry>,
     ) -> Result<Self> {
-        let partition = Partition::with_pending(dir, backend)?.checked()?;
+        let mut partition = Partition::with_pending(dir, backend)?.checked()?;
         let polled = partition.poll_journal()?;
         let (start, _, final_claim) = partition.stored_start();
         take_left_over(&*partition.backend, dir, final_claim.as_deref(), &mut files)
@@ -53,23 +58,15 @@ impl Survey {
         if layout.start() < layout.hidden.deleted_before {
             check_needed_frame(&*partition.backend, dir, layout.hidden, layout.start())?;
         }
-        Ok(Self { partition, layout })
-    }
-
-    /// Returns the segments, and the ends of segments, that the partition has lost.
-    pub fn losses(&self) -> &[super::losses::Loss] {
-        &self.partition.losses
+        let losses = std::mem::take(&mut partition.losses);
+        Ok(Self { start: layout.start(), losses, partition, layout })
     }
 
     /// Creates a survey of one `.log` file.
     pub fn of_file(path: &Path, backend: Arc<dyn Backend>) -> Result<Self> {
         let partition = Partition::single_file(path, backend);
-        Ok(Self { layout: Layout::default().reload(&partition)?, partition })
-    }
-
-    /// Returns the log start offset.
-    pub fn start(&self) -> Offset {
-        self.layout.start()
+        let layout = Layout::default().reload(&partition)?;
+        Ok(Self { start: layout.start(), losses: Vec::new(), partition, layout })
     }
 
     /// Returns the segments in offset order.
