@@ -293,12 +293,8 @@ fn take_inner_indexes(
         }
 
         // The claim of a standalone log comes from the files, so only the batches show how far a segment reaches.
-        let path = folder.join(file_name(base, FileKind::Log, Suffix::None));
-        match end_of(backend, &SegmentFile { base, next_base: None, path, size }) {
-            Ok(end) if end > orphan => _ = inner.insert(orphan),
-            // A writer has opened the log since it was listed.
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
-            _ => {}
+        if end_of(backend, &segment_file(folder, base, size))? > Some(orphan) {
+            inner.insert(orphan);
         }
     }
 
@@ -320,14 +316,8 @@ fn with_last_segment(
     }
 
     for (&base, &size) in sizes.range(..end).rev() {
-        let path = folder.join(file_name(base, FileKind::Log, Suffix::None));
-        match end_of(backend, &SegmentFile { base, next_base: None, path, size }) {
-            Ok(reached) if reached == end => {
-                return Ok(Some(PartitionClaim::of_files(base..end, &[(base, size)])));
-            }
-            // A writer has opened the log since it was listed.
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
-            _ => {}
+        if end_of(backend, &segment_file(folder, base, size))? == Some(end) {
+            return Ok(Some(PartitionClaim::of_files(base..end, &[(base, size)])));
         }
     }
     Ok(None)
@@ -402,16 +392,12 @@ fn without_merged(
     while let [(base, size), later @ ..] = rest {
         kept.push((*base, *size));
         rest = later;
-        let Some(&(next, _)) = later.first() else { break };
+        if later.is_empty() {
+            break;
+        }
 
-        let path = folder.join(file_name(*base, FileKind::Log, Suffix::None));
-        let file = SegmentFile { base: *base, next_base: Some(next), path, size: *size };
-        let end = match end_of(backend, &file) {
-            // A writer has opened the log since it was listed.
-            Err(error) if error.kind() == ErrorKind::NotFound => *base,
-            end => end?,
-        };
-
+        let file = segment_file(folder, *base, *size);
+        let end = end_of(backend, &file)?.unwrap_or(*base);
         match later.binary_search_by_key(&end, |segment| segment.0) {
             Ok(0) => {}
             Ok(successor) if is_intact_until(backend, &file, end)? => rest = &later[successor..],
@@ -421,14 +407,25 @@ fn without_merged(
     Ok((kept, is_contiguous))
 }
 
-/// Returns the offset after the last batch of `file`, according to the headers after its last index entry.
-fn end_of(backend: &dyn Backend, file: &SegmentFile) -> Result<Offset, IoError> {
-    let limit = Offset::new(i64::MAX);
-    let mut scanner = Scanner::new(BufferedFile::open(backend, &file.path)?);
-    scanner.headers_only(true);
+fn segment_file(folder: &Path, base: Offset, size: u64) -> SegmentFile {
+    let path = folder.join(file_name(base, FileKind::Log, Suffix::None));
+    SegmentFile { base, next_base: None, path, size }
+}
 
-    seek_offset(backend, &mut scanner, file, limit)?;
-    scanner.skip_valid(file.base, limit)
+/// Returns the offset after the last batch of `file`, according to the headers after its last index entry.
+fn end_of(backend: &dyn Backend, file: &SegmentFile) -> Result<Option<Offset>, IoError> {
+    let limit = Offset::new(i64::MAX);
+    let end = BufferedFile::open(backend, &file.path).map(Scanner::new).and_then(|mut scanner| {
+        scanner.headers_only(true);
+        seek_offset(backend, &mut scanner, file, limit)?;
+        scanner.skip_valid(file.base, limit)
+    });
+
+    match end {
+        // A writer has opened the log since it was listed.
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        end => end.map(Some),
+    }
 }
 
 /// Returns whether the batches of `file` are valid and reach `end` without a gap. A damaged offset can also point at a segment.
