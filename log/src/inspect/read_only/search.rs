@@ -3,13 +3,12 @@
 use std::ops::Range;
 use std::path::PathBuf;
 
-use kseg_format::{Batch, BatchHeader, DecodeError, Offset, Timestamp};
+use kseg_format::{Batch, BatchHeader, CheckedBatch, DecodeError, Offset, Timestamp};
 
 use super::cursor::Cursor;
 use super::event::{ReadWarning, Result};
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
-use super::scanner::{ScanError, Scanner};
 use super::snapshot::Stamp;
 use super::{gaps, hints};
 use crate::file_limits::DECOMPRESSED_MAX;
@@ -123,7 +122,8 @@ pub(super) fn first_record(
                 if !layout.unless_unfinished(partition, cursor.verify(&header))? {
                     break;
                 }
-                let found = first_match(&mut cursor.scanner, &header, target, start);
+                let batch = cursor.scanner.batch(&header);
+                let found = batch.and_then(|batch| Ok(first_match(batch, target, start, DECOMPRESSED_MAX)?));
                 if let Some(offset) = found.map_err(|error| cursor.scanner.error(error, cursor.floor))? {
                     cursor.advance(&header);
                     trace(cursor.into());
@@ -176,14 +176,15 @@ pub(super) fn open_before(partition: &Partition, segment: &SegmentFile, target: 
     Cursor::open(partition, segment, segment.base)
 }
 
+/// Returns the first offset from `start` on whose record has at least the timestamp `target`. Decompresses at most `limit` bytes.
 fn first_match(
-    scanner: &mut Scanner,
-    header: &BatchHeader,
+    batch: CheckedBatch<'_>,
     target: Option<Timestamp>,
     start: Offset,
-) -> Result<Option<Offset>, ScanError> {
+    limit: usize,
+) -> Result<Option<Offset>, DecodeError> {
     let mut scratch = Vec::new();
-    let mut records = scanner.batch(header)?.scan_records(&mut scratch, DECOMPRESSED_MAX)?;
+    let mut records = batch.scan_records(&mut scratch, limit)?;
     while let Some(record) = records.next() {
         let record = record?;
         if record.offset() >= start && record.timestamp() >= target {
@@ -196,18 +197,8 @@ fn first_match(
 /// Returns the first offset from `start` on whose record in the verified `batch` has at least `timestamp`.
 pub(crate) fn first_since(batch: &Batch<'_>, start: Offset, timestamp: Timestamp) -> Option<Offset> {
     batch.max_timestamp().filter(|&newest| newest >= timestamp)?;
-    let mut scratch = Vec::new();
-    let mut search = || -> std::result::Result<_, DecodeError> {
-        let mut records = batch.skip_checksum().scan_records(&mut scratch, i32::MAX as usize)?;
-        while let Some(record) = records.next().transpose()? {
-            if record.offset() >= start && record.timestamp() >= Some(timestamp) {
-                return Ok(Some(record.offset()));
-            }
-        }
-        Ok(None)
-    };
 
-    match search() {
+    match first_match(batch.skip_checksum(), Some(timestamp), start, i32::MAX as usize) {
         // A reader that starts at the batch reports the limit, and skips nothing.
         Err(error) if error.is_limit() => batch.base_offset().max(Some(start)),
         found => found.ok()?,
