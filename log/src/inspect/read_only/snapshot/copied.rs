@@ -52,7 +52,7 @@ pub(super) fn has_other_run(files: &Files, stored: &Stored) -> Result<bool> {
     Ok(has_other_topics
         || sealed.has_other_run(files.listing.stamp.identity())
         || has_unclaimed_frames(files, manifest)
-        || has_deletion(files, manifest))
+        || files.names("").any(|name| is_deletion_in(manifest, name)))
 }
 
 /// Returns whether a closed store has a journal that may have frames, although `manifest` has no mark of it.
@@ -62,12 +62,7 @@ fn has_unclaimed_frames(files: &Files, manifest: &Manifest) -> bool {
         && FILE_NAMES.iter().any(|name| files.has(name))
 }
 
-/// Returns whether a file marks the deletion of a topic or a partition that `manifest` has.
-fn has_deletion(files: &Files, manifest: &Manifest) -> bool {
-    let mut names = files.entries().unwrap_or_default().iter().filter_map(|entry| entry.name.to_str());
-    names.any(|name| is_deletion_in(manifest, name))
-}
-
+/// Returns whether the file `name` marks the deletion of a topic or a partition that `manifest` has.
 fn is_deletion_in(manifest: &Manifest, name: &str) -> bool {
     if name.starts_with(removal_marker::PREFIX) {
         return manifest.partitions.keys().any(|one| removal_marker::marks(name, &one.to_string()));
@@ -198,8 +193,7 @@ impl DirSnapshot {
     /// Returns the names of the files of deletions and replays that the manifest of a closed store rules out.
     fn unfinished_names(&self) -> impl Iterator<Item = &str> {
         let manifest = &self.stored.manifest;
-        let names = self.files.entries().unwrap_or_default().iter().filter_map(|entry| entry.name.to_str());
-        names.filter(|name| {
+        self.files.names("").filter(|name| {
             let is_pending = name.starts_with(PENDING_PREFIX) && manifest.unresolved.is_empty();
             (is_pending && !name.contains(".cut")) || is_deletion_in(manifest, name)
         })

@@ -19,6 +19,7 @@ use kseg_io_backends::{OpenHow, RawFile};
 use kseg_journal::Journal;
 use kseg_journal::internal::{Ending, FILE_NAMES, ending};
 
+use super::rules::with_prefix;
 use super::{LOADS, Stamp};
 use crate::error::{Error, Result};
 use crate::file_limits;
@@ -343,6 +344,11 @@ impl Files {
 
     pub(super) fn entries(&self) -> Result<&[Entry], IoError> {
         Ok(self.listing.get()?.unwrap_or_default())
+    }
+
+    /// Returns the names that start with `prefix`, or none if the directory cannot be listed.
+    pub(super) fn names(&self, prefix: &str) -> impl Iterator<Item = &str> {
+        with_prefix(self.entries().unwrap_or_default(), prefix).filter_map(|entry| entry.name.to_str())
     }
 
     /// Returns whether the directory has this entry. A reader of one partition needs no permission to list it.

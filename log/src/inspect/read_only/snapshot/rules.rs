@@ -173,13 +173,9 @@ impl DirSnapshot {
 
     /// Returns whether a store has committed the deletion of the topic `name`, and has not finished it.
     pub fn is_being_deleted(&self, name: &str) -> bool {
-        let entries = self.files.entries().unwrap_or_default();
-        let mut markers =
-            with_prefix(entries, deletion_marker::PREFIX).filter_map(|entry| entry.name.to_str());
-
         // A marker does not apply to a topic that another tool has created since.
         let id = || Some(valid_topics(&self.files).ok()?.0.get(name)?.id).filter(|&id| id != Uuid::ZERO);
-        markers.any(|file| {
+        self.files.names(deletion_marker::PREFIX).any(|file| {
             deletion_marker::marks(file, name)
                 && id().is_none_or(|id| deletion_marker::name(name, id) == file)
                 && !self.is_left_over_marker(file)
@@ -188,9 +184,8 @@ impl DirSnapshot {
 
     /// Returns whether a writer has committed the removal of a `folder` that it could not rename.
     fn is_being_removed(&self, folder: &str) -> bool {
-        let markers = with_prefix(self.files.entries().unwrap_or_default(), removal_marker::PREFIX);
-        let mut names = markers.filter_map(|entry| entry.name.to_str());
-        names.any(|file| removal_marker::marks(file, folder) && !self.is_left_over_marker(file))
+        let mut markers = self.files.names(removal_marker::PREFIX);
+        markers.any(|file| removal_marker::marks(file, folder) && !self.is_left_over_marker(file))
     }
 
     /// Returns the folders with a partition's name, and those that a store has lost, sorted by partition.
@@ -328,7 +323,7 @@ impl DirSnapshot {
 }
 
 /// Returns those of the sorted `entries` whose names start with `prefix`.
-fn with_prefix<'e>(entries: &'e [Entry], prefix: &str) -> impl Iterator<Item = &'e Entry> {
+pub(super) fn with_prefix<'e>(entries: &'e [Entry], prefix: &str) -> impl Iterator<Item = &'e Entry> {
     let first = entries.partition_point(|entry| *entry.name < *prefix);
     entries[first..]
         .iter()
