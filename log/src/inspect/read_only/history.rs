@@ -63,12 +63,8 @@ impl History {
             && self.location.as_ref().is_some_and(|(path, _)| **path == *segment.path);
 
         let mut cursor = Cursor::open(partition, segment, if is_adjacent { segment.base } else { next })?;
-        self.resume(&mut cursor)?;
-        Ok(cursor)
-    }
 
-    /// Moves `cursor` past the newest batch if its file holds that batch. This avoids a rescan when there is no index.
-    fn resume(&self, cursor: &mut Cursor) -> Result<()> {
+        // Move past the newest batch if the file holds it. This avoids a rescan when there is no index.
         if let (Some(header), Some((path, position))) = (self.headers.last(), &self.location)
             && **path == *cursor.segment.path
             && *position >= cursor.scanner.position()
@@ -79,7 +75,7 @@ impl History {
             }
             cursor.advance(header);
         }
-        Ok(())
+        Ok(cursor)
     }
 
     /// Returns whether the newest batch has disappeared from its recorded location.

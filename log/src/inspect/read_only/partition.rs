@@ -432,17 +432,15 @@ impl Partition {
     /// Returns whether the data directory's configuration shows that the partition is not compacted.
     pub(super) fn is_uncompacted(&self) -> bool {
         let Some((_, id)) = &self.parent else { return false };
-        gap::is_uncompacted(self.config().as_ref(), id, self.is_checkpointed())
+        let config = self.config();
+        let is_checkpointed = matches!(self.checkpoint(RECOVERY_POINTS), Ok(Some(_)));
+        gap::is_uncompacted(config.as_ref(), id, is_checkpointed)
     }
 
     fn config(&self) -> Option<ConfigResolver> {
         let (parent, _) = self.parent.as_ref()?;
         let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
         ConfigResolver::read(&*self.backend, parent, &ConfigSources::default()).ok()
-    }
-
-    pub(super) fn is_checkpointed(&self) -> bool {
-        matches!(self.checkpoint(RECOVERY_POINTS), Ok(Some(_)))
     }
 
     /// Judges the offsets between the checkpointed log start and the `first` segment.

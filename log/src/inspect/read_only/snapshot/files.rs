@@ -114,11 +114,6 @@ impl<Item, Parsed> Loaded<Item, Parsed> {
         Err(IoError::new(error.op(), error.path(), cause))
     }
 
-    /// Returns the stamp if an equal one proves equal contents.
-    fn settled_stamp(&self) -> Option<Stamp> {
-        self.is_settled.then_some(self.stamp)
-    }
-
     /// Parses valid contents once. Invalid ones are parsed again for their error.
     pub(super) fn parse(&self, parse: impl Fn(Option<&[Item]>) -> Result<Parsed>) -> Result<&Parsed> {
         let contents = self.get()?;
@@ -269,7 +264,8 @@ impl Files {
         self.lines_error = error.map(Arc::new);
         self.used_ids = used;
 
-        self.lines_stamp = if self.lines_error.is_some() { None } else { self.manifest.settled_stamp() };
+        let is_reusable = self.lines_error.is_none() && self.manifest.is_settled;
+        self.lines_stamp = is_reusable.then_some(self.manifest.stamp);
         let has_changed = *self.lines != lines;
         if has_changed {
             self.lines = Arc::new(lines);
