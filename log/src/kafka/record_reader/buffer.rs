@@ -53,10 +53,12 @@ pub struct RecordBuffer {
     aborted: Vec<AbortedTransaction>,
     path: PathBuf,
     file_position: u64,
-    stop_at_gaps: bool,
+    /// Whether [`advance`](Self::advance) returns `false` at a gap between batches.
+    pub stop_at_gaps: bool,
     /// The offsets missing before the next batch, if the buffer has stopped there.
-    gap: Option<Range<Offset>>,
-    skipped: bool,
+    pub gap: Option<Range<Offset>>,
+    /// Whether offsets were missing, between or inside batches, since the caller cleared the flag.
+    pub skipped: bool,
     /// The largest timestamp of the current batch.
     pub(super) newest: Option<kseg_format::Timestamp>,
 }
@@ -71,26 +73,6 @@ impl RecordBuffer {
     #[inline]
     pub fn position(&self) -> Offset {
         if self.has_record() { self.position } else { self.batch_end }
-    }
-
-    /// Sets whether [`advance`](Self::advance) returns `false` at a gap between batches.
-    pub fn stop_at_gaps(&mut self, stop: bool) {
-        (self.stop_at_gaps, self.gap) = (stop, None);
-    }
-
-    /// Returns the gap at which the buffer has stopped.
-    pub fn gap(&self) -> Option<Range<Offset>> {
-        self.gap.clone()
-    }
-
-    /// Returns whether offsets were missing, between or inside batches, since the flag was cleared.
-    pub fn skipped(&self) -> bool {
-        self.skipped
-    }
-
-    /// Clears the flag that [`skipped`](Self::skipped) returns.
-    pub fn clear_skipped(&mut self) {
-        self.skipped = false;
     }
 
     /// Returns whether the current batch has another record.

@@ -52,7 +52,7 @@ pub(crate) enum RecordOrigin {
 
 impl Cursor {
     pub(crate) fn new(source: RecordOrigin, mut buffer: RecordBuffer) -> Self {
-        buffer.stop_at_gaps(true);
+        buffer.stop_at_gaps = true;
         Cursor { buffer, source, end: None, archive: None, started: None, queue: Weak::new() }
     }
 
@@ -180,9 +180,7 @@ impl Cursor {
         let Some(queue) = self.queue.upgrade().filter(|_| is_local) else { return Err(error) };
 
         self.buffer.skip_to(position);
-        if self.buffer.gap().is_some() {
-            self.buffer.stop_at_gaps(true);
-        }
+        self.buffer.gap = None;
 
         let Some(damage) = queue.damage.at(queue.log(), position)? else {
             return if checked.replace(position) == Some(position) { Err(error) } else { Ok(()) };
@@ -198,11 +196,12 @@ impl Cursor {
 
     fn advance_to_damage(&mut self) -> Result<bool> {
         while !self.open_batch()? {
-            if let Some(gap) = self.buffer.gap() {
+            if let Some(gap) = self.buffer.gap.clone() {
                 self.check_gap(gap)?;
-                self.buffer.stop_at_gaps(false);
+                self.buffer.gap = None;
+                self.buffer.stop_at_gaps = false;
             } else if self.at_end() {
-                if self.buffer.skipped() && self.extend_end()? {
+                if self.buffer.skipped && self.extend_end()? {
                     continue;
                 }
                 if let RecordOrigin::ReadOnly(files) = &mut self.source {
@@ -234,7 +233,7 @@ impl Cursor {
             RecordOrigin::Open(log, _) => log.compaction_bound(),
             RecordOrigin::Closed(files, _) | RecordOrigin::ReadOnly(files) => files.compaction_bound()?,
         };
-        self.buffer.clear_skipped();
+        self.buffer.skipped = false;
         let moved = bound > self.end;
         self.end = self.end.max(bound);
         Ok(moved)
@@ -308,7 +307,7 @@ impl Cursor {
     fn is_exhausted(&mut self) -> bool {
         // An error is returned again by the next read.
         matches!(self.open_batch(), Ok(false))
-            && self.buffer.gap().is_none()
+            && self.buffer.gap.is_none()
             && !self.at_end()
             && !self.is_in_archive()
     }
