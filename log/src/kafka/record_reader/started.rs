@@ -3,8 +3,6 @@
 //! This is a fast path. It leaves gaps, transactions, closed files and all errors to [`LogSource::fill`].
 
 use std::ops::Range;
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use kseg_format::{Batch, Batches, Offset};
@@ -18,20 +16,12 @@ use crate::kafka::partition::marks::Marks;
 /// A read for a reader's next batches.
 #[derive(Debug)]
 pub struct StartedFill {
-    read: BatchRead,
-    /// The reader's position.
-    offset: Offset,
+    /// The read, whose result goes to [`LogSource::finish_fill`].
+    pub read: BatchRead,
+    /// The offsets from the reader's position to the one at which reading stopped at the start.
+    pub readable: Range<Offset>,
     /// The offsets that the segment can hold.
-    offsets: Range<Offset>,
-    /// The offset at which reading stopped at the start.
-    readable_end: Offset,
-}
-
-impl StartedFill {
-    /// Returns whether the bytes have arrived, as they have at once if they were cached.
-    pub fn is_ready(&self) -> bool {
-        self.read.is_ready()
-    }
+    pub offsets: Range<Offset>,
 }
 
 impl LogSource {
@@ -63,25 +53,7 @@ impl LogSource {
             segment.base_offset()..later.first().map_or(marks.log_end.offset, |next| next.base_offset());
 
         let read = segment.start_read(offset, buffer.read_size())?;
-        Some(StartedFill { read, offset, offsets, readable_end: marks.readable_end(self.seen.isolation) })
-    }
-
-    /// Waits for a started read, and returns whether it has refilled the buffer.
-    pub fn finish_fill(&self, started: StartedFill, buffer: &mut RecordBuffer) -> bool {
-        let StartedFill { read, offset, offsets, readable_end } = started;
-        read.wait().is_some_and(|found| self.load(found, offset..readable_end, offsets, buffer))
-    }
-
-    /// The async form of [`finish_fill`](Self::finish_fill). It must not be called again after it is ready.
-    pub fn poll_fill(
-        &self,
-        started: &mut StartedFill,
-        buffer: &mut RecordBuffer,
-        context: &mut Context<'_>,
-    ) -> Poll<bool> {
-        let found = ready!(Pin::new(&mut started.read).poll(context));
-        let readable = started.offset..started.readable_end;
-        Poll::Ready(found.is_some_and(|found| self.load(found, readable, started.offsets.clone(), buffer)))
+        Some(StartedFill { read, readable: offset..marks.readable_end(self.seen.isolation), offsets })
     }
 
     /// Returns the marks if `offset` is readable, and nothing has happened that the reader must be told about.
@@ -97,7 +69,8 @@ impl LogSource {
     }
 
     /// Moves the leading `readable` batches in `bytes`, which are at `position` of a segment with `offsets`, to the buffer.
-    fn load(
+    /// Returns whether that has refilled it.
+    pub fn finish_fill(
         &self,
         (position, bytes): (u64, Bytes),
         readable: Range<Offset>,

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
@@ -266,7 +267,7 @@ impl Cursor {
         {
             self.started = log.start_fill(&self.buffer).map(Box::new);
         }
-        self.started.as_ref().is_some_and(|started| !started.is_ready())
+        self.started.as_ref().is_some_and(|started| !started.read.is_ready())
     }
 
     /// Refills an exhausted buffer without blocking. Returns `false` if only [`advance`](Self::advance) can continue.
@@ -278,7 +279,10 @@ impl Cursor {
             return Poll::Ready(is_exhausted && log.fill_from_tail(&mut self.buffer));
         };
 
-        let is_filled = ready!(log.poll_fill(started, &mut self.buffer, context));
+        let found = ready!(Pin::new(&mut started.read).poll(context));
+        let (readable, offsets) = (started.readable.clone(), started.offsets.clone());
+        let is_filled =
+            found.is_some_and(|found| log.finish_fill(found, readable, offsets, &mut self.buffer));
         self.started = None;
         Poll::Ready(is_filled)
     }
@@ -314,7 +318,8 @@ impl Cursor {
 
     fn fill(&mut self) -> Result<bool> {
         if let (Some(started), RecordOrigin::Open(log, _)) = (self.started.take(), &self.source)
-            && log.finish_fill(*started, &mut self.buffer)
+            && let Some(found) = started.read.wait()
+            && log.finish_fill(found, started.readable, started.offsets, &mut self.buffer)
         {
             return Ok(true);
         }
