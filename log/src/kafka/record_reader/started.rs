@@ -32,14 +32,10 @@ impl LogSource {
             && buffer.load_tail(hooks::tail(&self.log))
     }
 
-    /// Returns whether a read after an exhausted buffer would return a record, and has nothing else to report. Does no I/O.
-    pub fn has_next(&self, buffer: &RecordBuffer) -> bool {
-        self.marks_for(buffer.position()).is_some()
-    }
-
-    /// Returns the number of times that compaction has replaced segments. Does no I/O.
-    pub fn swaps(&self) -> u64 {
-        self.log.marks().swaps
+    /// Returns the number of times that compaction has replaced segments, if a read after an exhausted buffer would return
+    /// a record and has nothing else to report. Does no I/O.
+    pub fn swaps_if_readable(&self, buffer: &RecordBuffer) -> Option<u64> {
+        self.marks_for(buffer.position()).map(|marks| marks.swaps)
     }
 
     /// Starts reading the batches after an exhausted buffer from their segment, unless that could block.

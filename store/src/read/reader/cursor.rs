@@ -297,11 +297,9 @@ impl Cursor {
             return;
         }
         let RecordOrigin::Open(log, _) = &self.source else { return };
-        if !log.has_next(&self.buffer) {
-            return;
-        }
+        let Some(swaps) = log.swaps_if_readable(&self.buffer) else { return };
 
-        recent.share(self.buffer.position(), log.swaps(), out);
+        recent.share(self.buffer.position(), swaps, out);
         if let Some(last) = out.back() {
             self.buffer.skip_to(last.offset.next());
         }
