@@ -250,7 +250,7 @@ note_drops!(LogSource);
 
 impl LogSource {
     /// Returns the offset at which reads currently stop.
-    pub fn readable_end(&self) -> Offset {
+    pub(crate) fn readable_end(&self) -> Offset {
         self.log.marks().readable_end(self.seen.isolation)
     }
 

@@ -42,14 +42,17 @@ impl LogSource {
         Ok(id)
     }
 
-    /// Continues at `offset` in the files of the closed log. Returns `None` if they are gone or no longer
-    /// belong to the topic `topic_id`.
-    pub fn reopen(&self, offset: Offset, topic_id: Uuid) -> Option<FileSource> {
+    /// Continues at `offset` in the files of the closed log, and also returns its readable end. Returns `None` if they are
+    /// gone or no longer belong to the topic `topic_id`.
+    pub fn reopen(&self, offset: Offset, topic_id: Uuid) -> Option<(FileSource, Offset)> {
         let mut reader = Log::open_read_only(&self.log.dir, self.log.reader_backend.clone()).ok()?;
         reader.seek(offset).ok()?;
-        let durable = Some(self.log.marks().durable);
-        (reader.topic_id() == Some(topic_id))
-            .then(|| FileSource { durable, ..FileSource::new(reader, self.log.reader_backend.clone()) })
+        if reader.topic_id() != Some(topic_id) {
+            return None;
+        }
+
+        let files = FileSource::new(reader, self.log.reader_backend.clone());
+        Some((FileSource { durable: Some(self.log.marks().durable), ..files }, self.readable_end()))
     }
 }
 

@@ -335,10 +335,11 @@ impl Cursor {
                     self.fill()
                 }
                 Err(kseg_log::Error::Closed { dir }) => {
-                    let Some(files) = topic_id.and_then(|id| log.reopen(self.buffer.position(), id)) else {
+                    let Some((files, end)) = topic_id.and_then(|id| log.reopen(self.buffer.position(), id))
+                    else {
                         return Err(Error::Closed { path: dir });
                     };
-                    self.end.get_or_insert(log.readable_end());
+                    self.end.get_or_insert(end);
                     self.source = RecordOrigin::Closed(files, dir);
                     self.fill()
                 }
