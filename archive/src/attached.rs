@@ -140,7 +140,7 @@ impl Uploader {
                 let is_healthy = state.error.is_none();
                 drop(state);
                 let tiers = store.tiers().into_iter().filter(|tier| is_healthy && tier.is_over_limit());
-                urgent = tiers.map(|tier| folder_of(tier.key())).filter(|one| !stuck.contains(one)).collect();
+                urgent = tiers.map(|tier| folder_of(tier.key)).filter(|one| !stuck.contains(one)).collect();
                 continue;
             }
             let start = Instant::now();
@@ -206,7 +206,7 @@ impl Uploader {
         self.shared.state.lock().manifest = Some(manifest.clone());
         let mut first_error = None;
         for tier in store.tiers() {
-            let (Some(archived), folder) = (partition(&manifest, tier.key()), folder_of(tier.key())) else {
+            let (Some(archived), folder) = (partition(&manifest, tier.key), folder_of(tier.key)) else {
                 continue;
             };
             if outcome.failed.contains(&folder) {

@@ -265,7 +265,7 @@ impl<'c> Local<'c> {
         let (mut headers, mut damage) = (Vec::new(), None);
         for opened in files.chain(journalled) {
             let (index, mut runs) = opened?;
-            runs.accept_holes_below(Offset::new(i64::MAX));
+            runs.holes_below = Offset::new(i64::MAX);
             loop {
                 match next_run(&mut runs, &mut headers) {
                     Ok(Some(Run::Batches(bytes))) if each(&bytes, &headers).is_break() => return Ok(damage),

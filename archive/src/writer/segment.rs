@@ -139,7 +139,7 @@ impl Upload<'_> {
                         let hole = numbers(hole);
                         let cause = judge(&hole, &new.segment)?.filter(|&cause| cause != Cause::Unexplained);
                         if cause.is_none() {
-                            runs.accept_holes_below(Offset::new(offsets.end));
+                            runs.holes_below = Offset::new(offsets.end);
                         }
                         cause.map(|cause| (Gap::new(hole, cause), None))
                     }

@@ -127,7 +127,7 @@ impl RecordReader {
 
     #[inline(never)]
     fn advance(&mut self) -> Result<bool, Box<Error>> {
-        while !self.buffer.advance(self.drain.as_ref().map(|drain| drain.end()))? {
+        while !self.buffer.advance(self.drain.as_ref().map(|drain| drain.end))? {
             if !self.fill()? {
                 return Ok(false);
             }

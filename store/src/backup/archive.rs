@@ -60,6 +60,8 @@ impl Store {
 /// A partition of an open store, as its archive sees it.
 #[derive(Debug)]
 pub struct Tier<'s> {
+    /// The topic id and the partition number.
+    pub key: Key,
     store: &'s OpenStore,
     queue: Arc<Queue>,
     offload: Arc<Offload>,
@@ -72,18 +74,14 @@ impl OpenStore {
         let queues = topics.iter().flat_map(|topic| topic.queues());
         queues
             .filter_map(|queue| {
-                Some(Tier { store: self, queue: queue.clone(), offload: queue.offload.clone()? })
+                let offload = queue.offload.clone()?;
+                Some(Tier { key: offload.key, store: self, queue: queue.clone(), offload })
             })
             .collect()
     }
 }
 
 impl Tier<'_> {
-    /// Returns the topic id and the partition number.
-    pub fn key(&self) -> Key {
-        self.offload.key
-    }
-
     /// Returns the partition's settings.
     pub fn config(&self) -> Arc<kseg_log::LogConfig> {
         self.queue.log().config()

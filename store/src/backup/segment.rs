@@ -169,11 +169,11 @@ impl SegmentCopy {
         let mut runs =
             BatchRuns::new(extension.source.clone(), base, self.size, wanted).map_err(Error::storage)?;
         // The caller applies the gap rule.
-        runs.accept_holes_below(extension.end);
+        runs.holes_below = extension.end;
 
         while let Some(run) = runs.next(&mut headers).map_err(Error::storage)? {
             let batches = match run {
-                Run::Batches(batches) if runs.position() == self.size + batches.len() as u64 => batches,
+                Run::Batches(batches) if runs.position == self.size + batches.len() as u64 => batches,
                 Run::Batches(part) if self.is_divided(extension).map_err(Error::storage)? => part,
                 Run::Hole(_) => continue,
                 Run::Batches(_) => {

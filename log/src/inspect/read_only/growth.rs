@@ -18,8 +18,10 @@ use super::unfinished::{Progress, pending_writer, progress};
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ValidEnd {
     position: u64,
-    offset: Offset,
-    precedes_data: bool,
+    /// The offset after the batch.
+    pub offset: Offset,
+    /// Whether invalid bytes followed, rather than zeros or the end of the file.
+    pub precedes_data: bool,
 }
 
 impl ValidEnd {
@@ -44,16 +46,6 @@ impl ValidEnd {
 
         *self = ValidEnd::scan(scanner, self.offset)?;
         Ok(())
-    }
-
-    /// Returns the offset after the batch.
-    pub fn offset(self) -> Offset {
-        self.offset
-    }
-
-    /// Returns whether invalid bytes followed, rather than zeros or the end of the file.
-    pub fn precedes_data(self) -> bool {
-        self.precedes_data
     }
 
     /// Returns an offset that `file` has reached, if it is damaged here. A running or interrupted write is not damage.

@@ -55,7 +55,7 @@ pub fn layout(backend: &Arc<dyn Backend>, folder: &Path) -> Result<(Offset, Vec<
 /// Returns the offset after the leading valid batches of `segment`. Trusts the records below `intact`.
 pub fn valid_end(backend: &dyn Backend, segment: &SegmentFile, intact: Offset) -> Result<Offset, IoError> {
     let file = backend.open(&segment.path, OpenHow::Read)?;
-    Ok(ValidEnd::find(backend, file, segment, intact)?.offset())
+    Ok(ValidEnd::find(backend, file, segment, intact)?.offset)
 }
 
 /// Returns the offset after the last valid batch of `segment` that follows `end`, even if damage precedes it.

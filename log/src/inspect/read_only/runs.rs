@@ -37,13 +37,15 @@ pub struct BatchRuns {
     /// Used only for large batches and after damage.
     scanner: Scanner,
     base: Offset,
-    position: u64,
+    /// The position of the next batch.
+    pub position: u64,
     /// The offset after the last valid batch.
     floor: Offset,
     wanted: Range<Offset>,
     /// The message for the invalid bytes since that batch.
     damage: Option<String>,
-    holes_below: Offset,
+    /// Holes that end at or before this offset are not reported.
+    pub holes_below: Offset,
     buffer: Bytes,
 }
 
@@ -121,19 +123,9 @@ impl BatchRuns {
         Ok(runs)
     }
 
-    /// Reports no more holes that end at or before `offset`.
-    pub fn accept_holes_below(&mut self, offset: Offset) {
-        self.holes_below = offset;
-    }
-
     /// Returns the size of the file when it was opened.
     pub fn file_size(&self) -> u64 {
         self.scanner.end()
-    }
-
-    /// Returns the position of the next batch.
-    pub fn position(&self) -> u64 {
-        self.position
     }
 
     /// Returns the wanted offsets that are neither read nor reported. After the last run, the file ends before them.

@@ -19,7 +19,8 @@ use crate::kafka::record_reader::{LogSource, RecordBuffer};
 /// A source of batches from a [`LogReader`]. It syncs the batches that it reads, so a power loss cannot remove them.
 #[derive(Debug)]
 pub struct FileSource {
-    reader: LogReader,
+    /// The underlying reader. Only the source may move it.
+    pub reader: LogReader,
     pub(super) backend: Arc<dyn Backend>,
     /// The offset below which the log is known to be durable.
     durable: Option<Offset>,
@@ -80,11 +81,6 @@ impl FileSource {
     pub(crate) fn undo_fill(&mut self, buffer: &mut RecordBuffer) {
         buffer.clear();
         self.rewind = true;
-    }
-
-    /// Returns the underlying reader.
-    pub fn reader(&self) -> &LogReader {
-        &self.reader
     }
 
     /// Refills an exhausted buffer. Returns `false` at the current end of the log.

@@ -40,15 +40,15 @@ impl LogSource {
 impl FileSource {
     /// Fails unless compaction may have removed the offsets in `gap`.
     pub fn check_gap(&self, gap: Range<Offset>) -> Result<()> {
-        check_gap(&*self.backend, self.reader().dir(), gap, Some(self.reader().cache()))
+        check_gap(&*self.backend, self.reader.dir(), gap, Some(self.reader.cache()))
     }
 
     /// Returns an offset that compaction has not read beyond.
     pub fn compaction_bound(&self) -> Result<Option<Offset>> {
-        let dir = self.reader().dir();
+        let dir = self.reader.dir();
         let folder = Stamp::settled(&*self.backend, dir).filter(Stamp::exists);
 
-        self.reader().cache().compaction_bound.get_or_load(folder, || {
+        self.reader.cache().compaction_bound.get_or_load(folder, || {
             let entries = self.backend.names().list(dir)?;
             let files = entries.iter().filter_map(|entry| parse_file_name(entry.name.to_str()?));
             Ok(files.filter(|file| file.kind == FileKind::Log).map(|file| file.offset).max())

@@ -22,7 +22,8 @@ use crate::kafka::partition::{Inner, Log};
 /// A source of the batches that a closed log had committed.
 pub(super) struct Drain {
     files: FileSource,
-    end: Offset,
+    /// The offset after the last record.
+    pub(super) end: Offset,
     /// The aborted transactions from the first transactional batch on.
     aborted: Option<Vec<AbortedTransaction>>,
 }
@@ -59,11 +60,6 @@ impl Drain {
 
         let files = FileSource::of_closed(reader?, Arc::clone(&log.reader_backend), end);
         Ok(Box::new(Drain { files, end, aborted: None }))
-    }
-
-    /// Returns the offset after the last record.
-    pub(super) fn end(&self) -> Offset {
-        self.end
     }
 
     /// Refills an exhausted buffer. Returns `false` at the end.

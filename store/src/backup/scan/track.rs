@@ -95,12 +95,12 @@ impl Track {
 
     /// Returns the offset after the records that were seen in the segments.
     pub(super) fn end(&self) -> Offset {
-        self.valid.offset().max(self.start)
+        self.valid.offset.max(self.start)
     }
 
     /// Returns an offset that the active segment has reached, if damage hides its records from [`end`](Self::end) on.
     pub(super) fn end_after_damage(&self) -> Result<Option<Offset>, Failure> {
-        let Some(active) = self.segments.last().filter(|_| self.valid.precedes_data()) else {
+        let Some(active) = self.segments.last().filter(|_| self.valid.precedes_data) else {
             return Ok(None);
         };
         self.valid.end_after_damage(&*self.backend, self.open(active)?).map_err(Failure::of_source)
@@ -152,7 +152,7 @@ impl Track {
             self.activity = Activity::Volatile;
         }
         let pins = if self.activity == Activity::Volatile { pins_max()? } else { 0 };
-        (self.segments, self.valid) = self.open_all(files, &names, pins, intact.max(self.valid.offset()))?;
+        (self.segments, self.valid) = self.open_all(files, &names, pins, intact.max(self.valid.offset))?;
         self.start = start;
         self.names = Some(names);
 

@@ -347,7 +347,7 @@ impl Cursor {
             },
             RecordOrigin::Closed(files, path) => {
                 let filled = files.fill(&mut self.buffer).map_err(read_error)?;
-                if filled || Some(files.reader().position()) >= self.end {
+                if filled || Some(files.reader.position()) >= self.end {
                     Ok(filled)
                 } else {
                     Err(Error::Closed { path: path.clone() })
