@@ -90,7 +90,7 @@ impl Broker {
     /// Returns the valid records of a partition below `limit`.
     fn span(&self, partition: &TopicPartition, id: Uuid, limit: Offset) -> Result<Span, Failure> {
         let start = self.list(partition, id)?.start;
-        let end = self.0.end(partition, limit)?.0.min(limit).max(start);
+        let end = self.0.end(partition, limit)?.min(limit).max(start);
         Ok(Span { start, stored_end: end, end, ..Span::default() })
     }
 
@@ -98,7 +98,7 @@ impl Broker {
     fn whole_span(&self, partition: &TopicPartition, id: Uuid, durable: Offset) -> Result<Span, Failure> {
         let start = self.list(partition, id)?.start;
         let end =
-            self.0.end_after_damage(partition, self.0.end(partition, durable)?.0)?.max(durable).max(start);
+            self.0.end_after_damage(partition, self.0.end(partition, durable)?)?.max(durable).max(start);
         Ok(Span { start, stored_end: end, end, ..Span::default() })
     }
 

@@ -264,7 +264,7 @@ fn uncommitted(dir: &Path) -> Option<Vec<(TopicPartition, Offset)>> {
     let partitions = directory.topics().ok()?.partitions.into_keys();
     let ends = partitions.filter(|id| id.topic != CLUSTER_METADATA_TOPIC).filter_map(|id| {
         let committed = committed.get(&id).copied().unwrap_or_default();
-        let end = directory.end(&id, committed).ok()?.0;
+        let end = directory.end(&id, committed).ok()?;
         (end > committed).then_some((id, end))
     });
     Some(ends.collect())

@@ -50,7 +50,7 @@ pub fn write_side_files(
         let end = bases.get(index + 1).map_or(offsets.end, |&next| Offset::new(next));
 
         let mut has_producer = false;
-        let scanned = segment.scan(&Extension { base, source, end, config: &config }, |_, _, headers| {
+        let scanned = segment.scan(&Extension { base, source, end, config: &config }, |_, headers| {
             has_producer |=
                 headers.iter().any(|header| header.producer_id().is_some() || header.is_control());
             Ok(())

@@ -209,12 +209,12 @@ impl Directory {
         layout(&self.backend, &self.path.join(partition.to_string()))
     }
 
-    /// Returns the offset after the last valid record of a partition, and whether it has a segment.
-    pub fn end(&self, partition: &TopicPartition, intact: Offset) -> Result<(Offset, bool), Failure> {
+    /// Returns the offset after the last valid record of a partition.
+    pub fn end(&self, partition: &TopicPartition, intact: Offset) -> Result<Offset, Failure> {
         let (start, segments) = self.layout(partition)?;
-        let Some(active) = segments.last() else { return Ok((start, false)) };
+        let Some(active) = segments.last() else { return Ok(start) };
         let end = inspect::valid_end(&*self.backend, active, intact).map_err(Failure::of_source)?;
-        Ok((end.max(start), true))
+        Ok(end.max(start))
     }
 
     /// Returns the offset after the valid batches that follow damage at `end` in the active segment, or else `end`.
@@ -514,8 +514,7 @@ impl Source for Directory {
             for (partition, span) in &mut cut.partitions {
                 let hidden_end = self.end_after_damage(partition, span.stored_end)?;
                 // A writer can have appended those batches since the scan, and has then left no damage before them.
-                if hidden_end > span.stored_end && self.end(partition, span.stored_end)?.0 <= span.stored_end
-                {
+                if hidden_end > span.stored_end && self.end(partition, span.stored_end)? <= span.stored_end {
                     span.expected_end = span.expected_end.max(hidden_end);
                 }
             }

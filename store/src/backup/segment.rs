@@ -134,7 +134,7 @@ impl SegmentCopy {
         let paths = self.staged_paths(folder, extension.base);
         let log = backend.open(&paths[0], OpenHow::Create).map_err(Error::storage)?;
         let mut output = AlignedOutput::new(&*log, before[0] - staged[0]);
-        let scanned = self.scan(extension, |_, batches, _| {
+        let scanned = self.scan(extension, |batches, _| {
             let size = batches.len() as u64;
             output.push(batches)?;
             progress(size);
@@ -156,12 +156,12 @@ impl SegmentCopy {
         Ok(())
     }
 
-    /// Checks and records the batches of the source that follow the known ones. Calls `each` with the position, the bytes and the
-    /// headers of each run. Returns the new entries of the offset index and of the time index.
+    /// Checks and records the batches of the source that follow the known ones. Calls `each` with the bytes and the headers of
+    /// each run. Returns the new entries of the offset index and of the time index.
     pub(super) fn scan(
         &mut self,
         extension: &Extension<'_>,
-        mut each: impl FnMut(u64, Bytes, &[BatchHeader]) -> Result<()>,
+        mut each: impl FnMut(Bytes, &[BatchHeader]) -> Result<()>,
     ) -> Result<[Vec<u8>; 2]> {
         let mut indexes = [Vec::new(), Vec::new()];
         let (base, mut headers) = (Offset::new(extension.base), Vec::new());
@@ -182,9 +182,8 @@ impl SegmentCopy {
                 }
                 Run::Damage(_, message) => return Err(corrupt(message)),
             };
-            let position = self.size;
             headers.iter().for_each(|header| self.add(header, extension, &mut indexes));
-            each(position, batches, &headers)?;
+            each(batches, &headers)?;
         }
 
         put_time_entry(&mut indexes[1], self.final_time_entry());
@@ -287,7 +286,7 @@ mod tests {
         let extension = Extension { base: 0, source, end: Offset::new(2), config: &LogConfig::default() };
 
         let mut copy = SegmentCopy::default();
-        copy.scan(&extension, |_, _, _| Ok(())).unwrap();
+        copy.scan(&extension, |_, _| Ok(())).unwrap();
 
         assert_eq!((copy.first, copy.next), (Some(0), 2));
         // The next backup must copy the segment again.

@@ -240,7 +240,7 @@ impl Target {
             }
             let end = Offset::new(copy.end);
             let grew = match directory.end(partition, end) {
-                Ok((found, _)) => !journalled.is_empty() || found > end,
+                Ok(found) => !journalled.is_empty() || found > end,
                 Err(Failure::Changed(_)) => true,
                 Err(Failure::Fatal(error)) => return Err(error),
             };
