@@ -8,7 +8,7 @@ use std::time::UNIX_EPOCH;
 use kseg_format::{Batch, BatchHeader, Batches, Offset, TopicPartition, Uuid};
 use kseg_io_backends::IoError;
 use kseg_log::internal::inspect::{
-    BatchRuns, Run, deleted_before, find_batch, gap_at_start, memory_file, split_last,
+    BatchRuns, Run, deleted_before, find_batch, gap_at_start, judge_gap, memory_file, split_last,
 };
 use kseg_log::read::ReadWarning;
 use kseg_store::internal::{Cut, Failure, Source, Span};
@@ -221,7 +221,8 @@ impl<'c> Local<'c> {
 
     /// Applies the gap rule to offsets that a segment lacks. Returns `None` if their absence is explained.
     pub(super) fn judge(&self, offsets: &Range<i64>) -> Result<Option<Cause>, Stop> {
-        Ok(self.source.judge_gap(self.partition, to_offsets(offsets))?.and_then(to_gap).map(|gap| gap.cause))
+        let warning = judge_gap(self.source.shared_backend(), &self.path(), to_offsets(offsets));
+        Ok(warning.map_err(Failure::of_reader)?.and_then(to_gap).map(|gap| gap.cause))
     }
 
     /// Returns the offsets before the first segment whose absence the gap rule does not explain.

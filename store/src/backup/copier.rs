@@ -17,7 +17,7 @@ use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{BatchHeader, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, RawFile};
 use kseg_log::LogConfig;
-use kseg_log::internal::inspect::{DirSnapshot, Offloaded, memory_file};
+use kseg_log::internal::inspect::{DirSnapshot, Offloaded, judge_gap, memory_file};
 use kseg_log::internal::own_files::POSITIONS_SNAPSHOT;
 use kseg_log::internal::store::read_config_file;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
@@ -148,8 +148,9 @@ impl<'a> Copier<'a> {
             let gaps = self.copies[&partition.to_string()].gaps();
             gapped.extend((!gaps.is_empty()).then_some(partition));
             for gap in gaps {
-                if let Some(loss @ ReadWarning::MissingSegment { .. }) = source.judge_gap(partition, gap)? {
-                    let folder = source.path().join(partition.to_string());
+                let folder = source.path().join(partition.to_string());
+                let warning = judge_gap(source.shared_backend(), &folder, gap).map_err(Failure::of_reader)?;
+                if let Some(loss @ ReadWarning::MissingSegment { .. }) = warning {
                     // The gap rule reads the current files, which may be gone or those of a later topic.
                     if source.backend().names().stat(&folder).map_err(Error::storage)?.is_none() {
                         return Err(Failure::Changed(folder));

@@ -2,7 +2,6 @@
 #![allow(clippy::missing_errors_doc, reason = "a hidden interface between pinned crates")]
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,9 +10,8 @@ use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, OpenHow, RawFile};
 use kseg_log::internal::files::{OffsetCheckpoint, dir_lock};
-use kseg_log::internal::inspect::{Offloaded, judge_gap};
+use kseg_log::internal::inspect::Offloaded;
 use kseg_log::internal::own_files;
-use kseg_log::read::ReadWarning;
 
 use super::manifest::Topics;
 use super::{Failure, read_file};
@@ -114,16 +112,6 @@ pub trait Source {
 
     /// Lists a partition. Fails with [`Failure::Changed`] unless its topic still has the id `id`.
     fn list(&self, partition: &TopicPartition, id: Uuid) -> Result<Listing, Failure>;
-
-    /// Applies the gap rule to offsets that a segment lacks. Returns `None` if their absence is explained.
-    fn judge_gap(
-        &self,
-        partition: &TopicPartition,
-        gap: Range<Offset>,
-    ) -> Result<Option<ReadWarning>, Failure> {
-        judge_gap(self.shared_backend(), &self.path().join(partition.to_string()), gap)
-            .map_err(Failure::of_reader)
-    }
 
     /// Opens a listed segment or its transaction index.
     fn open(&self, segment: &Path) -> Result<Arc<dyn RawFile>, IoError> {
