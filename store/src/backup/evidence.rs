@@ -34,8 +34,7 @@ impl Target {
         }
 
         for partition in cut.partitions.keys() {
-            let copy = self.previous.partitions.get(&partition.to_string());
-            let Some(copy) = copy.filter(|copy| copy.id == cut.topics[&partition.topic].id) else { continue };
+            let Some(copy) = self.previous_copy(cut, partition) else { continue };
 
             let mut lost = accepted_losses(snapshot, partition);
             lost.retain(|offsets| !copy.lost.contains(offsets));

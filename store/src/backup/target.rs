@@ -13,7 +13,7 @@ use kseg_log::{Log, LogDir};
 
 use super::commit::{self, LOCK, STAGING};
 use super::cut::{Cut, Source, directory_identity};
-use super::manifest::{self, BackupManifest};
+use super::manifest::{self, BackupManifest, PartitionCopy};
 use super::scan::Directory;
 use super::{Failure, create_marked, readers_of, write_notice};
 use crate::topics::positions::{self, Key, Overflow};
@@ -134,11 +134,16 @@ impl Target {
         })
     }
 
+    /// Returns the previous copy of a partition of `cut`, unless it belongs to an earlier topic of that name.
+    pub(super) fn previous_copy(&self, cut: &Cut, partition: &TopicPartition) -> Option<&PartitionCopy> {
+        let copy = self.previous.partitions.get(&partition.to_string())?;
+        (copy.id == cut.topics[&partition.topic].id).then_some(copy)
+    }
+
     /// Checks that the backup has no records that `cut` lacks, as it would if the store were an older copy.
     pub(super) fn check_not_ahead(&self, cut: &Cut) -> Result<()> {
         for (partition, span) in &cut.partitions {
-            if let Some(copy) = self.previous.partitions.get(&partition.to_string())
-                && copy.id == cut.topics[&partition.topic].id
+            if let Some(copy) = self.previous_copy(cut, partition)
                 && copy.end > span.end.get()
             {
                 let reason =
@@ -159,9 +164,7 @@ impl Target {
         (partition, base): (&TopicPartition, i64),
         file: &dyn RawFile,
     ) -> Result<()> {
-        let copy = self.previous.partitions.get(&partition.to_string());
-        let copy = copy.filter(|copy| copy.id == cut.topics[&partition.topic].id && copy.compacted.is_none());
-        let segment = copy.and_then(|copy| copy.segments.get(&base));
+        let segment = self.previous_copy(cut, partition).and_then(|copy| copy.segments.get(&base));
         let Some(segment) = segment.filter(|segment| !segment.is_journalled) else { return Ok(()) };
 
         // A crash can separate a compaction from its checkpoint.
