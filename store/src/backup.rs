@@ -218,7 +218,9 @@ fn run(
             }
         }
     });
-    target.conclude(result)
+
+    // Finish or discard the staged backup. The next backup or open removes what remains.
+    result.inspect_err(|_| drop(commit::recover(&*target.backend, &target.path)))
 }
 
 /// The reason why an attempt failed.

@@ -77,10 +77,6 @@ pub(crate) fn is_unfinished(backend: &dyn Backend, dir: &Path) -> Result<bool> {
     inspect::is_unfinished_backup(backend, dir).map_err(Error::storage)
 }
 
-fn mark_unfinished(backend: &dyn Backend, dir: &Path) -> Result<()> {
-    backend.names().replace(&dir.join(LogDir::TOPICS_FILE), inspect::BACKUP_NOTICE).map_err(Error::storage)
-}
-
 /// Takes the lock that an open store holds.
 pub(super) fn lock(backend: &dyn Backend, dir: &Path) -> Result<Box<dyn Held>> {
     dir_lock::lock(backend.names(), dir).map_err(|error| match error.kind() {
@@ -171,7 +167,7 @@ pub(super) fn commit(
         .replace(names, &dir.join(STAGING).join(manifest::FILE_NAME), &text)
         .map_err(Error::storage)?;
     if !is_unfinished(backend, dir)? {
-        mark_unfinished(backend, dir)?;
+        names.replace(&dir.join(LogDir::TOPICS_FILE), inspect::BACKUP_NOTICE).map_err(Error::storage)?;
     }
     apply(backend, dir, manifest, false).map_err(Error::storage)
 }

@@ -77,12 +77,6 @@ impl Target {
         Ok(target)
     }
 
-    /// Returns `result`. After an error, first finishes or discards the staged backup.
-    pub(super) fn conclude<T>(&self, result: Result<T>) -> Result<T> {
-        // The next backup or open removes what remains.
-        result.inspect_err(|_| drop(commit::recover(&*self.backend, &self.path)))
-    }
-
     /// Checks that the previous backup is from `source`, which shares its id, a topic id or its records with it.
     fn check_source(&self, source: &dyn Source) -> Result<()> {
         let previous = &self.previous;

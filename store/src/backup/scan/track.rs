@@ -106,10 +106,6 @@ impl Track {
         self.valid.end_after_damage(&*self.backend, self.open(active)?).map_err(Failure::of_source)
     }
 
-    fn has_segments(&self) -> bool {
-        !self.segments.is_empty()
-    }
-
     pub(super) fn is_loaded(&self) -> bool {
         self.names.is_some()
     }
@@ -147,7 +143,7 @@ impl Track {
         let start = start.max(self.claimed_start);
         self.offloaded = Offloaded::read(&*self.backend, &self.folder).map_err(Error::from)?;
 
-        let end_before = self.has_segments().then(|| self.end());
+        let end_before = (!self.segments.is_empty()).then(|| self.end());
         if end_before.is_some() && start != self.start {
             self.activity = Activity::Volatile;
         }

@@ -1,6 +1,7 @@
 //! The records that a consumer delivers and commits together.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::ops::Deref;
 
 use super::Consumer;
@@ -78,7 +79,8 @@ impl<'c> ConsumerBatch<'c> {
     ///
     /// The same as [`commit_with`](Self::commit_with).
     pub async fn commit_with_async(self, transaction: Transaction) -> Result<()> {
-        self.consumer.commit_records(self.len, transaction).await
+        self.consumer.begin_commit(self.len, transaction).await?;
+        poll_fn(|context| self.consumer.poll_commit(context)).await
     }
 }
 

@@ -58,11 +58,6 @@ impl Consumer {
         Ok(())
     }
 
-    pub(super) async fn commit_records(&mut self, records: usize, transaction: Transaction) -> Result<()> {
-        self.begin_commit(records, transaction).await?;
-        poll_fn(|context| self.poll_commit(context)).await
-    }
-
     /// Queues `transaction` with the positions after the first `records` of the buffer.
     pub(super) async fn begin_commit(&mut self, records: usize, transaction: Transaction) -> Result<()> {
         let ack = self.submit(records, transaction).await?;
