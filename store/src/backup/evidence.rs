@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_log::Log;
-use kseg_log::internal::inspect::{DECOMPRESSED_MAX, DirSnapshot, gap_at_start};
+use kseg_log::internal::inspect::{DECOMPRESSED_MAX, DirSnapshot, Loss, gap_at_start};
 use kseg_log::read::{ReadEvent, ReadWarning};
 
 use super::cut::{Cut, Source};
@@ -90,12 +90,13 @@ pub(super) fn check_compacted<'p>(
     }
 
     let snapshot = snapshot.clone().assume_store(source.backend())?;
-    for partition in partitions {
-        if let Some(loss) = snapshot.partition_losses(source.backend(), partition)?.into_iter().next() {
-            return Err(kseg_log::Error::from(loss).into());
-        }
-    }
-    Ok(())
+    partitions
+        .try_for_each(|partition| check_no_loss(snapshot.partition_losses(source.backend(), partition)?))
+}
+
+/// Fails with the first of `losses`.
+pub(super) fn check_no_loss(losses: Vec<Loss>) -> Result<()> {
+    losses.into_iter().next().map_or(Ok(()), |loss| Err(kseg_log::Error::from(loss).into()))
 }
 
 /// Returns the offsets that the store has given up in repairs.

@@ -30,6 +30,7 @@ use kseg_log::read::ReadError;
 use self::moment::Durable;
 use self::track::Track;
 use super::cut::{Cut, Listing, Source, Span};
+use super::evidence::check_no_loss;
 use super::manifest::TopicEntry;
 use super::{Failure, commit, read_file};
 use crate::sync::sleep;
@@ -86,11 +87,7 @@ impl Directory {
 
     /// Fails if a store has lost the entry of a topic. Its settings would be wrong, and the store can look like a broker.
     pub fn check_topics(&self) -> Result<()> {
-        let snapshot = self.snapshot()?;
-        match snapshot.topic_losses(&*self.backend)?.into_iter().next() {
-            Some(loss) => Err(kseg_log::Error::from(loss).into()),
-            None => Ok(()),
-        }
+        check_no_loss(self.snapshot()?.topic_losses(&*self.backend)?)
     }
 
     /// Works like [`open`](Self::open) without its checks.
@@ -286,12 +283,9 @@ impl Directory {
         if !self.accepts_damage {
             fatal.extend(journal.iter().chain(&losses).cloned());
         }
-        match fatal.into_iter().next() {
-            Some(loss) => Err(kseg_log::Error::from(loss).into()),
-            None => {
-                Ok((journal.map(|loss| loss.to_string()), losses.iter().map(ToString::to_string).collect()))
-            }
-        }
+        check_no_loss(fatal)?;
+
+        Ok((journal.map(|loss| loss.to_string()), losses.iter().map(ToString::to_string).collect()))
     }
 
     fn includes(&self, topic: &str) -> bool {
