@@ -3,16 +3,16 @@
 pub(super) mod close;
 mod journal;
 pub(crate) mod left_over;
-mod logs;
-mod manifest;
+pub(super) mod logs;
+pub(super) mod manifest;
 pub(crate) mod new_topics;
 pub(crate) mod offline_replay;
 pub(super) mod open;
 pub(crate) mod repairer;
 pub(crate) mod replay;
-mod resume;
+pub(super) mod resume;
 pub(crate) mod takeover;
-mod unreplicated;
+pub(super) mod unreplicated;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -64,5 +64,5 @@ pub(crate) struct DirStore {
     /// The partitions that a full disk has kept closed since the open of a directory without replicas.
     postponed: Mutex<BTreeSet<TopicPartition>>,
     /// The warnings about parts of the journal that the replay dropped.
-    pub(super) journal_losses: Vec<String>,
+    journal_losses: Vec<String>,
 }

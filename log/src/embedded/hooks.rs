@@ -12,30 +12,24 @@
 //! accesses their fields.
 
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
-use kseg_io_backends::Entry;
 use kseg_journal::internal::{Ending, ending};
-use kseg_segment::Segment;
 
-use super::dir::close::has_end_in_frames;
 pub(crate) use super::dir::takeover::Takeover;
 use super::dir_shared::resume::Key;
 use super::partition::membership::Gate;
-use super::partition::resume::UnsyncedPoint;
 use crate::error::{Error, Result};
 use crate::files::chunk::{Chunk, ChunkKind};
 use crate::files::manifest::Change;
 use crate::inspect::read_only::snapshot::DirSnapshot;
-use crate::kafka::config::ConfigResolver;
 use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::policy::RecoveryMode;
-use crate::kafka::partition::background::Deferred;
-use crate::kafka::partition::open::{LoadReport, OpenOptions};
+use crate::kafka::partition::open::LoadReport;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::own_files::MANIFEST;
 use crate::sync::MutexGuard;
@@ -54,10 +48,9 @@ pub(crate) use super::partition::tail::Tail;
 pub(crate) use crate::files::manifest::{PartitionClaim, SegmentClaim, Visitor, check_version};
 pub(crate) use crate::inspect::read_only::new_topics::read_topic_lines;
 
-/// The resume point of a log that is being closed.
-pub(crate) type ClosingPoint = (Key, UnsyncedPoint);
-
 // Appends and reads
+
+pub(crate) use super::partition::resume::note_backlog as after_append;
 
 /// Durably shows that a store is open, before a file of the log changes.
 #[inline]
@@ -82,13 +75,9 @@ pub(crate) fn write_tail_before(log: &Arc<Inner>, offset: Offset) -> Result<()> 
     log.force_tail(offset)
 }
 
-/// Counts appended `bytes` towards the next resume point.
-#[inline]
-pub(crate) fn after_append(log: &Inner, bytes: u64, deferred: &mut Deferred) {
-    log.note_backlog(bytes, deferred);
-}
-
 // Retention, compaction and truncation
+
+pub(crate) use super::partition::resume::lower_resume_point as after_truncation;
 
 /// Flushes the records that are durable only in the journal.
 pub(crate) fn before_raising_start(log: &Inner, writer: &mut Writer) -> Result<()> {
@@ -110,11 +99,6 @@ pub(crate) fn set_gap_end(log: &Inner, end: Option<Offset>) {
     log.store.journal.set_gap_end(end);
 }
 
-/// Removes a resume point above the new log end.
-pub(crate) fn after_truncation(log: &Inner) -> Result<()> {
-    log.lower_resume_point()
-}
-
 /// Replaces the manifest. Without its latest frames, it would hide the records below the former log start.
 pub(crate) fn after_lowering_start(dir: &DirInner) -> Result<()> {
     if is_store(dir) { dir.shared.store.manifest.compact() } else { Ok(()) }
@@ -127,6 +111,13 @@ pub(crate) fn pending_file(key: Key, offsets: &Range<Offset>, batch: &[u8]) -> V
 }
 
 // Opening a log
+
+pub(crate) use super::dir::logs::{check_last_batch, open_claimed as open_log};
+pub(crate) use super::dir::manifest::check_claim as check_partition;
+pub(crate) use super::dir::unreplicated::{
+    commit_if_postponed as before_serving_log, open_postponed as before_retention,
+};
+pub(crate) use super::partition::resume::resume_in as resume_point;
 
 /// Prepares the data directory `root` for a log that is opened by itself. Fails if its logs must be opened through it.
 pub(crate) fn before_visit(backend: &dyn Backend, root: &Path, report: &mut LoadReport) -> Result<()> {
@@ -150,42 +141,6 @@ pub(crate) fn start_serving(dir: &LogDir) -> Result<()> {
     dir.start_serving()
 }
 
-/// Tries to open the logs that a full disk has kept closed.
-pub(crate) fn before_retention(dir: &DirInner) {
-    dir.open_postponed();
-}
-
-/// Commits the records of a log that a full disk has kept closed.
-pub(crate) fn before_serving_log(dir: &DirInner, log: &Log) -> Result<()> {
-    dir.commit_if_postponed(log)
-}
-
-/// Returns the claim about a partition, or fails if its folder lacks claimed records. `listed` are its entries, if they are known.
-pub(crate) fn check_partition(
-    dir: &DirInner,
-    partition: &TopicPartition,
-    listed: &mut Option<Vec<Entry>>,
-) -> Result<Option<PartitionClaim>> {
-    dir.check_claim(partition, listed)
-}
-
-/// Fails if the last claimed batch has other offsets than it was written with. Returns `true` instead if no repair would fit.
-pub(crate) fn check_last_batch(log: &Inner, mode: RecoveryMode) -> Result<bool> {
-    log.check_last_batch(mode)
-}
-
-/// Calls [`DirInner::open_at`], and checks the log against its `claim`.
-pub(crate) fn open_log(
-    dir: &DirInner,
-    partition: &TopicPartition,
-    claim: Option<&PartitionClaim>,
-    options: OpenOptions,
-    mode: RecoveryMode,
-    listed: Option<Vec<Entry>>,
-) -> Result<Arc<Log>> {
-    dir.open_claimed(partition, claim, options, mode, listed)
-}
-
 /// Returns whether a directory's manifest lists the segments of `partition`.
 pub(crate) fn claims_segments(dir: &DirShared, partition: &TopicPartition) -> bool {
     let is_listed = |claim: &PartitionClaim| claim.segments.is_some();
@@ -207,11 +162,6 @@ pub(crate) fn claimed_segments(log: &Inner) -> Option<Vec<SegmentClaim>> {
     manifest.read(|manifest| manifest.partitions.get(&log.partition)?.segments.clone())
 }
 
-/// Returns the point in `segment` at which recovery can start. It is not above `durable`.
-pub(crate) fn resume_point(log: &Inner, segment: &Segment, durable: Offset) -> Result<Option<Point>> {
-    log.resume_in(segment, durable)
-}
-
 /// Appends the batches of the log's pending file, if it has one.
 pub(crate) fn after_load(log: &mut Log, mode: RecoveryMode) -> Result<()> {
     if log.load_report().has_pending_file { log.restore_pending(mode.on_gap) } else { Ok(()) }
@@ -219,26 +169,15 @@ pub(crate) fn after_load(log: &mut Log, mode: RecoveryMode) -> Result<()> {
 
 // Opening a directory
 
-/// Reports the files of another moment that were `saved` under other names.
-pub(crate) fn after_setting_aside(dir: &DirInner, saved: &[PathBuf]) {
-    dir.report_left_over(saved);
-}
+pub(crate) use super::dir::left_over::report_left_over as after_setting_aside;
+pub(crate) use super::dir::manifest::begin_manifest as before_changing_dir;
+pub(crate) use super::dir::replay::replay_journal;
+pub(crate) use super::dir::resume::count_recovered as after_loading_all;
 
 /// Fails if a store has lost the entry of a topic, or entries of its journal unless `repair` accepts that.
 pub(crate) fn check_dir(dir: &DirInner, repair: Option<ReplayRepair<'_>>) -> Result<()> {
     dir.check_topics()?;
     if repair.is_some() { Ok(()) } else { dir.check_journal() }
-}
-
-/// Marks a store as open, and brings its manifest up to date.
-pub(crate) fn before_changing_dir(dir: &DirInner) -> Result<()> {
-    dir.begin_manifest()
-}
-
-/// Moves the records of a journal, if there is one, to their logs.
-pub(crate) fn replay_journal(dir: &mut DirInner, repair: Option<ReplayRepair<'_>>) -> Result<()> {
-    dir.store.journal_losses = dir.replay_journal(repair)?;
-    Ok(())
 }
 
 /// Starts the journal and the resume points, if the options ask for them.
@@ -249,12 +188,16 @@ pub(crate) fn after_opening(dir: &Arc<DirInner>) {
     dir.start_resume_points(dir.options.recovery_bytes);
 }
 
-/// Counts the recovered bytes towards the next resume points.
-pub(crate) fn after_loading_all(dir: &Arc<DirInner>) {
-    dir.count_recovered();
-}
-
 // Topics and partitions
+
+pub(crate) use super::dir::manifest::{
+    check_name_is_free as before_creating_topic, claim_topics as after_changing_topics,
+    record_deletion as on_deleting_topic, withdraw_topic as before_changing_topic,
+};
+pub(crate) use super::dir::new_topics::{
+    around_new_topic, journal_topic, list_journalled_topics, make_new_folders,
+    sync_new_folders as before_listing_topics, take_new_folder,
+};
 
 /// Returns whether the directory is a store's.
 pub(crate) fn is_store(dir: &DirInner) -> bool {
@@ -269,61 +212,6 @@ pub(crate) fn knows_folders(dir: &DirInner) -> bool {
 /// Returns whether a partition of `topic` must exist.
 pub(crate) fn claims_topic(dir: &DirInner, topic: &str) -> bool {
     !dir.shared.store.manifest.read(|manifest| manifest.partitions_of(topic)).is_empty()
-}
-
-/// Fails if a new topic would reuse the offsets of a lost one.
-pub(crate) fn before_creating_topic(dir: &DirInner, name: &str) -> Result<()> {
-    dir.check_name_is_free(name)
-}
-
-/// Calls `register`, which adds a topic, with a journal that can take it.
-pub(crate) fn around_new_topic<T>(dir: &DirInner, register: impl FnOnce() -> Result<T>) -> Result<T> {
-    dir.prepare_new_topic();
-    let registered = register();
-    if dir.config.lock().change_log.is_journalled() {
-        dir.store.journal.after_new_topic();
-    }
-    registered
-}
-
-/// Commits the entry of a new topic. Returns `false` if it must go to the files instead.
-pub(crate) fn journal_topic(dir: &DirInner, config: &mut ConfigResolver, name: &str) -> Result<bool> {
-    dir.journal_topic(config, name)
-}
-
-/// Withdraws the claim to a topic's entry.
-pub(crate) fn before_changing_topic(dir: &DirInner, config: &mut ConfigResolver, name: &str) -> Result<()> {
-    dir.withdraw_topic(config, name)
-}
-
-/// Syncs the folders of the topics that only the journal has, before `kseg-topics.json` lists them.
-pub(crate) fn before_listing_topics(dir: &DirInner, config: &ConfigResolver) -> Result<()> {
-    dir.sync_new_folders(config)
-}
-
-/// Moves the journal's topics to `kseg-topics.json`.
-pub(crate) fn list_journalled_topics(dir: &DirInner) -> Result<()> {
-    dir.list_journalled_topics()
-}
-
-/// Creates folders without a sync, if the journal can restore them. Returns whether it did.
-pub(crate) fn make_new_folders(dir: &DirInner, partitions: &[&TopicPartition], id: Uuid) -> Result<bool> {
-    dir.make_new_folders(partitions, id)
-}
-
-/// Returns the entries of such a folder, unless its log has been opened.
-pub(crate) fn take_new_folder(dir: &DirInner, partition: &TopicPartition) -> Option<Vec<Entry>> {
-    dir.take_new_folder(partition)
-}
-
-/// Claims the stored entries of these topics.
-pub(crate) fn after_changing_topics(dir: &DirInner, config: &ConfigResolver, names: &[String]) {
-    dir.claim_topics(config, names);
-}
-
-/// Records the deletion of a topic in the manifest.
-pub(crate) fn on_deleting_topic(dir: &DirInner, name: &str) -> Result<()> {
-    dir.record_deletion(name)
 }
 
 /// Removes the records of deleted partitions from the journal, if they can have this topic `id`.
@@ -373,15 +261,9 @@ pub(crate) fn forget_partition(dir: &DirInner, partition: &TopicPartition) {
 
 // Checkpoints and shutdown
 
-/// Records the current offsets in the manifest.
-pub(crate) fn checkpoint(dir: &DirInner) -> Result<()> {
-    dir.checkpoint_manifest()
-}
-
-/// Returns whether the directory has a checkpoint of high watermarks.
-pub(crate) fn stores_watermarks(dir: &DirInner) -> bool {
-    dir.stores_watermarks()
-}
+pub(crate) use super::dir::close::{after_closing_logs, record_close, stores_watermarks};
+pub(crate) use super::dir::manifest::checkpoint_manifest as checkpoint;
+pub(crate) use super::dir::resume::{ClosingPoint, point_before_close as closing_point};
 
 /// Waits for a running commit. Later commits flush their logs.
 pub(crate) fn close_journal(dir: &DirInner) {
@@ -403,29 +285,6 @@ pub(crate) fn before_close(log: &Arc<Inner>) -> Result<()> {
     deletion.map_or(Ok(()), |offset| log.store_deletion(offset))
 }
 
-/// Takes the last resume point of a log, for [`after_closing_logs`].
-pub(crate) fn closing_point(dir: &DirInner, log: &Log) -> Result<Option<ClosingPoint>> {
-    dir.point_before_close(log)
-}
-
-/// Records the offsets and resume points of the closed `logs`. Returns whether the [run was short](super::dir::close).
-pub(crate) fn after_closing_logs(
-    dir: &DirInner,
-    points: Vec<ClosingPoint>,
-    logs: &[(TopicPartition, Arc<Log>)],
-) -> Result<bool> {
-    dir.catch_up_claims();
-    if dir.record_closed(points, logs) && !is_store(dir) {
-        dir.track_health(dir.shared.store.manifest.compact())?;
-    }
-
-    let is_short = dir.has_only_appended();
-    if !logs.iter().all(|(_, log)| has_end_in_frames(log)) {
-        dir.shared.store.manifest.require_sync_at_close();
-    }
-    Ok(is_short)
-}
-
 /// Removes the entries of the journal, whose records are all durable in their segments.
 pub(crate) fn empty_journal(dir: &DirInner) -> Result<()> {
     dir.store.journal.empty()
@@ -434,15 +293,6 @@ pub(crate) fn empty_journal(dir: &DirInner) -> Result<()> {
 /// Replaces the manifest of a store with a snapshot.
 pub(crate) fn before_last_checkpoint(dir: &DirInner) -> Result<()> {
     if is_store(dir) { dir.track_health(dir.shared.store.manifest.compact()) } else { Ok(()) }
-}
-
-/// Records the clean shutdown of a store, in place of Kafka's marker. Returns `false` if the disk is too full for that.
-pub(crate) fn record_close(
-    dir: &DirInner,
-    is_journal_spent: bool,
-    broker_epoch: Option<i64>,
-) -> Result<bool> {
-    dir.record_close(is_journal_spent, broker_epoch)
 }
 
 /// Closes the manifest, before the directory's lock is released.

@@ -105,13 +105,11 @@ fn is_side_file_of_segment(path: &Path) -> bool {
     file.is_some_and(|file| file.kind != FileKind::Log && file.suffix == Suffix::None)
 }
 
-impl DirInner {
-    /// Reports the `saved` files and folders among the warnings of the open.
-    pub(crate) fn report_left_over(&self, saved: &[PathBuf]) {
-        for path in saved {
-            let warning = format!("{}: set aside, because {LEFT_OVER}", path.display());
-            self.store.left_over.lock().push(warning.clone());
-            self.warn(warning);
-        }
+/// Reports the `saved` files and folders among the warnings of the open.
+pub(crate) fn report_left_over(dir: &DirInner, saved: &[PathBuf]) {
+    for path in saved {
+        let warning = format!("{}: set aside, because {LEFT_OVER}", path.display());
+        dir.store.left_over.lock().push(warning.clone());
+        dir.warn(warning);
     }
 }

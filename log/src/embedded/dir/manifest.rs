@@ -10,6 +10,8 @@ use kseg_io_backends::{Backend, Kind};
 use kseg_journal::Journal;
 use kseg_segment::{FileKind, Suffix, file_name};
 
+use super::close::stores_watermarks;
+use super::new_topics::sync_new_folders;
 use crate::embedded::dir_shared::resume::ClosedLog;
 use crate::embedded::journal::claim::After;
 use crate::error::{Error, Result};
@@ -83,56 +85,6 @@ impl DirInner {
         self.shared.store.manifest.read(|manifest| losses::of_journal(backend, &self.path, manifest))
     }
 
-    /// Marks a store as open, and brings its manifest up to date. Call it before any other file changes.
-    ///
-    /// This takes no sync if the files are as a close has left them. The [first change](crate::kafka::dir_shared::DirShared::begin_changes) then does.
-    pub(crate) fn begin_manifest(&self) -> Result<()> {
-        let names = self.options.backend.names();
-        let manifest = &self.shared.store.manifest;
-        manifest.reopen()?;
-
-        let old_points =
-            if self.store.was_undisturbed { None } else { legacy::read_resume_file(names, &self.path)? };
-        let has_old_points = old_points.is_some();
-        manifest.record(old_points.map(Change::ResumePoints));
-        self.shared.store.resume.load(manifest);
-
-        if let Some(warning) = self.manifest_warning() {
-            self.warn(warning);
-        }
-
-        let mut config = self.config.lock();
-        if manifest.is_store() {
-            self.renew_claims(&config)?;
-        }
-
-        let has_sequence = config.change_log.manifest_sequence.is_some();
-        let is_intact = self.store.was_undisturbed && self.damaged_checkpoints.is_empty() && has_sequence;
-        if is_intact
-            && manifest.has_only_extended()
-            && self.stores_watermarks() == self.store.wants_watermarks
-        {
-            return Ok(());
-        }
-
-        if self.store.was_current && !has_old_points {
-            manifest.sync_reopening()?;
-        } else if manifest.is_store() || has_old_points {
-            // The old claims must not apply again once the signs of a visit are gone.
-            manifest.sync_before_removal()?;
-        }
-        if has_old_points {
-            names.remove(&self.path.join(OLD_RESUME_POINTS))?;
-            names.sync_dir(&self.path)?;
-        }
-
-        if manifest.is_store() {
-            self.store_sequence(&mut config)?;
-            self.remove_watermarks()?;
-        }
-        Ok(())
-    }
-
     /// Records what another writer, or an interrupted call, may have changed.
     fn renew_claims(&self, config: &ConfigResolver) -> Result<()> {
         let manifest = &self.shared.store.manifest;
@@ -144,7 +96,7 @@ impl DirInner {
             let unknown = manifest.topics.iter().filter(|(_, claim)| matches!(claim, TopicClaim::Unknown(_)));
             names.extend(unknown.map(|(name, _)| name.clone()));
         });
-        self.claim_topics(config, &names);
+        claim_topics(self, config, &names);
 
         // The replay of a repair needs the offsets that a lost journal had.
         if !self.store.had_journal && self.journal_loss()?.is_none() {
@@ -175,7 +127,7 @@ impl DirInner {
             return Ok(());
         }
 
-        self.sync_new_folders(config)?;
+        sync_new_folders(self, config)?;
         let ConfigResolver { topics, change_log, saved, .. } = config;
         change_log.rewrite_if_space(backend, &self.path, topics, saved)
     }
@@ -194,7 +146,7 @@ impl DirInner {
 
         // A killed process may have removed the file without a sync.
         let names = self.options.backend.names();
-        if names.remove(&self.path.join(HIGH_WATERMARKS))? || self.stores_watermarks() {
+        if names.remove(&self.path.join(HIGH_WATERMARKS))? || stores_watermarks(self) {
             names.sync_dir(&self.path)?;
         }
         self.shared.store.manifest.record([Change::Watermarks(false)]);
@@ -217,93 +169,6 @@ impl DirInner {
         Ok(entries.iter().any(|entry| entry.kind == Kind::Dir))
     }
 
-    /// Durably withdraws the claim to a topic's entry before that entry changes.
-    pub(crate) fn withdraw_topic(&self, config: &mut ConfigResolver, name: &str) -> Result<()> {
-        let manifest = &self.shared.store.manifest;
-        match manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id)) {
-            Some(id) => manifest.withdraw(Change::Topic(name.to_owned(), TopicClaim::Unknown(id)))?,
-            None => self.shared.begin_changes()?,
-        }
-
-        // An older or damaged manifest must not bring back the claim.
-        self.note_sequence(config);
-        Ok(())
-    }
-
-    /// Claims the durable entries of the named topics, and records the deletion of the topics that they replace.
-    ///
-    /// Also records whether the entries depend on `kseg-topics.changes`.
-    pub(crate) fn claim_topics(&self, config: &ConfigResolver, names: &[String]) {
-        let manifest = &self.shared.store.manifest;
-        if !manifest.is_store() {
-            return;
-        }
-
-        let log = &config.change_log;
-        let listed = (!log.is_journalled()).then(|| Change::TopicLines(TopicLines::default()));
-        manifest.record(
-            listed.into_iter().chain([Change::OutdatedTopics(log.has_lines().then(|| log.checksum()))]),
-        );
-        for name in names {
-            let current = config.topics.0.get(name);
-            let claimed = manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id));
-            if claimed.is_some() && claimed != current.map(|topic| topic.id) {
-                manifest.record([Change::DeleteTopic(name.clone())]);
-            }
-            let claim = current.map(|topic| Change::Topic(name.clone(), TopicClaim::Exact(topic.clone())));
-            // The manifest has the line of such a topic.
-            if claimed.is_none() && log.created.contains(name) {
-                manifest.record_later(claim)
-            } else {
-                manifest.record(claim)
-            }
-        }
-    }
-
-    /// Returns the claim about a partition, or fails if its folder lacks claimed records. Changes no segment.
-    ///
-    /// Forgets the `listed` entries of the folder if it adds one.
-    pub(crate) fn check_claim(
-        &self,
-        partition: &TopicPartition,
-        listed: &mut Option<Vec<Entry>>,
-    ) -> Result<Option<PartitionClaim>> {
-        let manifest = &self.shared.store.manifest;
-        if !manifest.is_store() {
-            return Ok(None);
-        }
-        let backend = &*self.options.backend;
-        let claim = manifest.read(|manifest| manifest.partitions.get(partition).cloned());
-        let id =
-            if self.store.may_have_parked { self.config.lock().required_id(&partition.topic) } else { None };
-
-        let end = manifest.read(|manifest| manifest.known_end(partition));
-        let is_final =
-            self.clean && self.store.was_current && !self.store.compared.lock().contains(partition);
-        let losses = losses::of_partition(
-            backend,
-            &self.path,
-            partition,
-            id,
-            (claim.as_ref(), is_final),
-            end,
-            listed.as_deref(),
-        )?;
-        for loss in losses {
-            match (&loss.kind, id) {
-                (LossKind::Pending, Some(id)) => {
-                    *listed = None;
-                    parked::deliver(backend, &self.path, partition, id)?;
-                }
-                _ => {
-                    self.mark_unresolved(partition, Offset::ZERO);
-                    return Err(loss.into());
-                }
-            }
-        }
-        Ok(claim)
-    }
-
     pub(super) fn is_claimed(&self, partition: &TopicPartition) -> bool {
         self.shared.store.manifest.read(|manifest| manifest.partitions.contains_key(partition))
     }
@@ -318,37 +183,6 @@ impl DirInner {
             manifest.record([Change::Partition(partition.clone(), PartitionClaim::default())]);
         }
         manifest.record([Change::Unresolved(partition.clone(), end)]);
-    }
-
-    /// Durably records the deletion of a topic, and removes the pending files of its lost folders.
-    pub(crate) fn record_deletion(&self, name: &str) -> Result<()> {
-        let manifest = &self.shared.store.manifest;
-        if !manifest.is_store() {
-            return Ok(());
-        }
-
-        let config = self.config.lock();
-        let id = config.required_id(name);
-        let mut lost = manifest.read(|manifest| manifest.partitions_of(name));
-        lost.retain(|partition| config.folder_id(partition).is_none());
-        drop(config);
-
-        manifest.withdraw(Change::DeleteTopic(name.to_owned()))?;
-        for path in
-            lost.iter().filter_map(|partition| Some(parked::path(&self.path, id?, partition.partition)))
-        {
-            self.options.backend.names().remove(&path)?;
-        }
-        Ok(())
-    }
-
-    /// Fails if a topic that was never registered has lost a folder. A new topic would reuse its offsets.
-    pub(crate) fn check_name_is_free(&self, topic: &str) -> Result<()> {
-        let claimed = self.shared.store.manifest.read(|manifest| match manifest.topics.contains_key(topic) {
-            true => Vec::new(),
-            false => manifest.partitions_of(topic),
-        });
-        claimed.iter().try_for_each(|partition| self.check_claim(partition, &mut None).map(drop))
     }
 
     /// Returns whether the manifest lists the segments of a partition as `log` describes them.
@@ -428,16 +262,176 @@ impl DirInner {
             log.inner.recorder.catch_up(&log.inner);
         }
     }
+}
 
-    /// Records the current offsets of the open logs and of the journal, and syncs the manifest of a store.
-    pub(crate) fn checkpoint_manifest(&self) -> Result<()> {
-        if !self.shared.store.manifest.is_store() {
-            return Ok(());
-        }
+/// Marks a store as open, and brings its manifest up to date. Call it before any other file changes.
+///
+/// This takes no sync if the files are as a close has left them. The [first change](crate::kafka::dir_shared::DirShared::begin_changes) then does.
+pub(crate) fn begin_manifest(dir: &DirInner) -> Result<()> {
+    let names = dir.options.backend.names();
+    let manifest = &dir.shared.store.manifest;
+    manifest.reopen()?;
 
-        self.catch_up_claims();
-        self.store.journal.claim_progress(After::Checkpoint);
-        self.track_health(self.shared.store.manifest.move_losses_to_front())?;
-        self.track_health(self.shared.store.manifest.sync_if_space())
+    let old_points =
+        if dir.store.was_undisturbed { None } else { legacy::read_resume_file(names, &dir.path)? };
+    let has_old_points = old_points.is_some();
+    manifest.record(old_points.map(Change::ResumePoints));
+    dir.shared.store.resume.load(manifest);
+
+    if let Some(warning) = dir.manifest_warning() {
+        dir.warn(warning);
     }
+
+    let mut config = dir.config.lock();
+    if manifest.is_store() {
+        dir.renew_claims(&config)?;
+    }
+
+    let has_sequence = config.change_log.manifest_sequence.is_some();
+    let is_intact = dir.store.was_undisturbed && dir.damaged_checkpoints.is_empty() && has_sequence;
+    if is_intact && manifest.has_only_extended() && stores_watermarks(dir) == dir.store.wants_watermarks {
+        return Ok(());
+    }
+
+    if dir.store.was_current && !has_old_points {
+        manifest.sync_reopening()?;
+    } else if manifest.is_store() || has_old_points {
+        // The old claims must not apply again once the signs of a visit are gone.
+        manifest.sync_before_removal()?;
+    }
+    if has_old_points {
+        names.remove(&dir.path.join(OLD_RESUME_POINTS))?;
+        names.sync_dir(&dir.path)?;
+    }
+
+    if manifest.is_store() {
+        dir.store_sequence(&mut config)?;
+        dir.remove_watermarks()?;
+    }
+    Ok(())
+}
+
+/// Returns the claim about a partition, or fails if its folder lacks claimed records. Changes no segment.
+///
+/// Forgets the `listed` entries of the folder if it adds one.
+pub(crate) fn check_claim(
+    dir: &DirInner,
+    partition: &TopicPartition,
+    listed: &mut Option<Vec<Entry>>,
+) -> Result<Option<PartitionClaim>> {
+    let manifest = &dir.shared.store.manifest;
+    if !manifest.is_store() {
+        return Ok(None);
+    }
+    let backend = &*dir.options.backend;
+    let claim = manifest.read(|manifest| manifest.partitions.get(partition).cloned());
+    let id = if dir.store.may_have_parked { dir.config.lock().required_id(&partition.topic) } else { None };
+
+    let end = manifest.read(|manifest| manifest.known_end(partition));
+    let is_final = dir.clean && dir.store.was_current && !dir.store.compared.lock().contains(partition);
+    let losses = losses::of_partition(
+        backend,
+        &dir.path,
+        partition,
+        id,
+        (claim.as_ref(), is_final),
+        end,
+        listed.as_deref(),
+    )?;
+    for loss in losses {
+        match (&loss.kind, id) {
+            (LossKind::Pending, Some(id)) => {
+                *listed = None;
+                parked::deliver(backend, &dir.path, partition, id)?;
+            }
+            _ => {
+                dir.mark_unresolved(partition, Offset::ZERO);
+                return Err(loss.into());
+            }
+        }
+    }
+    Ok(claim)
+}
+
+/// Fails if a topic that was never registered has lost a folder. A new topic would reuse its offsets.
+pub(crate) fn check_name_is_free(dir: &DirInner, topic: &str) -> Result<()> {
+    let claimed = dir.shared.store.manifest.read(|manifest| match manifest.topics.contains_key(topic) {
+        true => Vec::new(),
+        false => manifest.partitions_of(topic),
+    });
+    claimed.iter().try_for_each(|partition| check_claim(dir, partition, &mut None).map(drop))
+}
+
+/// Durably withdraws the claim to a topic's entry before that entry changes.
+pub(crate) fn withdraw_topic(dir: &DirInner, config: &mut ConfigResolver, name: &str) -> Result<()> {
+    let manifest = &dir.shared.store.manifest;
+    match manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id)) {
+        Some(id) => manifest.withdraw(Change::Topic(name.to_owned(), TopicClaim::Unknown(id)))?,
+        None => dir.shared.begin_changes()?,
+    }
+
+    // An older or damaged manifest must not bring back the claim.
+    dir.note_sequence(config);
+    Ok(())
+}
+
+/// Claims the durable entries of the named topics, and records the deletion of the topics that they replace.
+///
+/// Also records whether the entries depend on `kseg-topics.changes`.
+pub(crate) fn claim_topics(dir: &DirInner, config: &ConfigResolver, names: &[String]) {
+    let manifest = &dir.shared.store.manifest;
+    if !manifest.is_store() {
+        return;
+    }
+
+    let log = &config.change_log;
+    let listed = (!log.is_journalled()).then(|| Change::TopicLines(TopicLines::default()));
+    manifest
+        .record(listed.into_iter().chain([Change::OutdatedTopics(log.has_lines().then(|| log.checksum()))]));
+    for name in names {
+        let current = config.topics.0.get(name);
+        let claimed = manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id));
+        if claimed.is_some() && claimed != current.map(|topic| topic.id) {
+            manifest.record([Change::DeleteTopic(name.clone())]);
+        }
+        let claim = current.map(|topic| Change::Topic(name.clone(), TopicClaim::Exact(topic.clone())));
+        // The manifest has the line of such a topic.
+        if claimed.is_none() && log.created.contains(name) {
+            manifest.record_later(claim)
+        } else {
+            manifest.record(claim)
+        }
+    }
+}
+
+/// Durably records the deletion of a topic, and removes the pending files of its lost folders.
+pub(crate) fn record_deletion(dir: &DirInner, name: &str) -> Result<()> {
+    let manifest = &dir.shared.store.manifest;
+    if !manifest.is_store() {
+        return Ok(());
+    }
+
+    let config = dir.config.lock();
+    let id = config.required_id(name);
+    let mut lost = manifest.read(|manifest| manifest.partitions_of(name));
+    lost.retain(|partition| config.folder_id(partition).is_none());
+    drop(config);
+
+    manifest.withdraw(Change::DeleteTopic(name.to_owned()))?;
+    for path in lost.iter().filter_map(|partition| Some(parked::path(&dir.path, id?, partition.partition))) {
+        dir.options.backend.names().remove(&path)?;
+    }
+    Ok(())
+}
+
+/// Records the current offsets of the open logs and of the journal, and syncs the manifest of a store.
+pub(crate) fn checkpoint_manifest(dir: &DirInner) -> Result<()> {
+    if !dir.shared.store.manifest.is_store() {
+        return Ok(());
+    }
+
+    dir.catch_up_claims();
+    dir.store.journal.claim_progress(After::Checkpoint);
+    dir.track_health(dir.shared.store.manifest.move_losses_to_front())?;
+    dir.track_health(dir.shared.store.manifest.sync_if_space())
 }

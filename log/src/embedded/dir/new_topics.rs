@@ -21,6 +21,7 @@ use kseg_io_backends::internal::group_size;
 use kseg_io_backends::{Backend, Entry, IoError, Kind, OpenHow, Verdict, wait_all};
 use kseg_segment::{FileKind, Suffix, file_name};
 
+use super::manifest::claim_topics;
 use crate::error::Result;
 use crate::error::class::is_permission_denied;
 use crate::file_limits;
@@ -42,108 +43,113 @@ impl DirInner {
     fn journals_topics(&self) -> bool {
         self.shared.settings.mode == Mode::Store && self.store.journal.is_enabled()
     }
+}
 
-    /// Creates the journal if a new topic could use it. The caller must not hold the configuration.
-    pub(crate) fn prepare_new_topic(&self) {
-        if self.journals_topics() && self.config.lock().change_log.has_topics_file() {
-            // The topic goes to the files instead, or reports the offline directory.
-            drop(self.store.journal.open());
+/// Calls `register`, which adds a topic, with a journal that can take it. The caller must not hold the configuration.
+pub(crate) fn around_new_topic<T>(dir: &DirInner, register: impl FnOnce() -> Result<T>) -> Result<T> {
+    if dir.journals_topics() && dir.config.lock().change_log.has_topics_file() {
+        // The topic goes to the files instead, or reports the offline directory.
+        drop(dir.store.journal.open());
+    }
+
+    let registered = register();
+    if dir.config.lock().change_log.is_journalled() {
+        dir.store.journal.after_new_topic();
+    }
+    registered
+}
+
+/// Commits the entry of the new topic `name`. Returns `false` if the journal does not take it.
+pub(crate) fn journal_topic(dir: &DirInner, config: &mut ConfigResolver, name: &str) -> Result<bool> {
+    if !dir.journals_topics() || dir.store.journal.created().is_none() {
+        return Ok(false);
+    }
+    // A topic that has only folders keeps them, and the journal could not restore those.
+    let has_folders = config.partitions_of(name).next().is_some();
+    let line = if has_folders { None } else { config.change_log.journal_line(&config.topics, name) };
+    let Some(line) = line.filter(|line| line.text.len() <= LINE_MAX) else { return Ok(false) };
+
+    let manifest = &dir.shared.store.manifest;
+    let earlier = manifest.read(|manifest| manifest.topic_lines.text.len());
+    manifest.record([Change::TopicLines(line.clone())]);
+
+    // Readers would miss a line that the manifest lacks.
+    let is_committed = manifest.is_written() && dir.store.journal.try_commit(&Chunk::entry_of(&line))?;
+    if !is_committed {
+        let mut kept = manifest.read(|manifest| manifest.topic_lines.clone());
+        kept.text.truncate(if kept.text.len() > line.text.len() { earlier } else { 0 });
+        manifest.record([Change::TopicLines(TopicLines::default()), Change::TopicLines(kept)]);
+        return Ok(false);
+    }
+
+    config.change_log.note_journalled(name);
+    Ok(true)
+}
+
+/// Creates the folders of `partitions` without a sync, if the journal can restore them. Returns whether it did.
+pub(crate) fn make_new_folders(dir: &DirInner, partitions: &[&TopicPartition], id: Uuid) -> Result<bool> {
+    let config = dir.config.lock();
+    if !partitions.iter().all(|partition| config.change_log.created.contains(&partition.topic)) {
+        return Ok(false);
+    }
+
+    let names = dir.options.backend.names();
+    for &partition in partitions {
+        let folder = dir.folder(partition);
+        names.create_dir_all(&folder)?;
+        dir.shared.folder_names.note_unsynced();
+
+        names.write(
+            &folder.join(PartitionMetadata::FILE_NAME),
+            &PartitionMetadata::new(id).to_bytes(),
+            false,
+        )?;
+        // A copy of the store must replace the epochs of any other moment.
+        names.write(&folder.join(LEADER_EPOCHS), &[], false)?;
+        dir.store.new_folders.lock().insert(partition.clone());
+    }
+    Ok(true)
+}
+
+/// Returns the entries of a folder that [`make_new_folders`] has created, for the first open of its log.
+pub(crate) fn take_new_folder(dir: &DirInner, partition: &TopicPartition) -> Option<Vec<Entry>> {
+    let is_new = dir.store.new_folders.lock().remove(partition);
+    is_new.then(|| {
+        [LEADER_EPOCHS, PartitionMetadata::FILE_NAME].map(|name| Entry::new(name, Kind::File, 0)).into()
+    })
+}
+
+/// Syncs the folders of the topics that only the journal has. Call it before `kseg-topics.json` is replaced.
+pub(crate) fn sync_new_folders(dir: &DirInner, config: &ConfigResolver) -> Result<()> {
+    let mut paths = Vec::new();
+    for name in &config.change_log.created {
+        for index in 0..config.topics.0.get(name).map_or(0, |topic| topic.partitions) {
+            let partition = TopicPartition::new(name, index);
+            let folder = dir.folder(&partition);
+            let is_synced = dir.logs.lock().get(&partition).is_some_and(|log| log.inner.has_synced_folder());
+
+            paths.push((folder.join(PartitionMetadata::FILE_NAME), Kind::File));
+            paths.extend((!is_synced).then_some((folder, Kind::Dir)));
         }
     }
 
-    /// Commits the entry of the new topic `name`. Returns `false` if the journal does not take it.
-    pub(crate) fn journal_topic(&self, config: &mut ConfigResolver, name: &str) -> Result<bool> {
-        if !self.journals_topics() || self.store.journal.created().is_none() {
-            return Ok(false);
-        }
-        // A topic that has only folders keeps them, and the journal could not restore those.
-        let has_folders = config.partitions_of(name).next().is_some();
-        let line = if has_folders { None } else { config.change_log.journal_line(&config.topics, name) };
-        let Some(line) = line.filter(|line| line.text.len() <= LINE_MAX) else { return Ok(false) };
+    let synced = sync_all(&*dir.options.backend, &paths)
+        .and_then(|()| dir.shared.folder_names.sync(dir.options.backend.names(), &dir.path));
+    dir.track_health(synced.map_err(Into::into))
+}
 
-        let manifest = &self.shared.store.manifest;
-        let earlier = manifest.read(|manifest| manifest.topic_lines.text.len());
-        manifest.record([Change::TopicLines(line.clone())]);
-
-        // Readers would miss a line that the manifest lacks.
-        let is_committed = manifest.is_written() && self.store.journal.try_commit(&Chunk::entry_of(&line))?;
-        if !is_committed {
-            let mut kept = manifest.read(|manifest| manifest.topic_lines.clone());
-            kept.text.truncate(if kept.text.len() > line.text.len() { earlier } else { 0 });
-            manifest.record([Change::TopicLines(TopicLines::default()), Change::TopicLines(kept)]);
-            return Ok(false);
-        }
-
-        config.change_log.note_journalled(name);
-        Ok(true)
+/// Moves the journal's topics to `kseg-topics.json`. Call it before a frame is freed.
+pub(crate) fn list_journalled_topics(dir: &DirInner) -> Result<()> {
+    let mut config = dir.config.lock();
+    if !config.change_log.is_journalled() {
+        return Ok(());
     }
+    sync_new_folders(dir, &config)?;
 
-    /// Creates the folders of `partitions` without a sync, if the journal can restore them. Returns whether it did.
-    pub(crate) fn make_new_folders(&self, partitions: &[&TopicPartition], id: Uuid) -> Result<bool> {
-        let config = self.config.lock();
-        if !partitions.iter().all(|partition| config.change_log.created.contains(&partition.topic)) {
-            return Ok(false);
-        }
-
-        let names = self.options.backend.names();
-        for &partition in partitions {
-            let folder = self.folder(partition);
-            names.create_dir_all(&folder)?;
-            self.shared.folder_names.note_unsynced();
-
-            names.write(
-                &folder.join(PartitionMetadata::FILE_NAME),
-                &PartitionMetadata::new(id).to_bytes(),
-                false,
-            )?;
-            // A copy of the store must replace the epochs of any other moment.
-            names.write(&folder.join(LEADER_EPOCHS), &[], false)?;
-            self.store.new_folders.lock().insert(partition.clone());
-        }
-        Ok(true)
-    }
-
-    /// Returns the entries of a folder that [`make_new_folders`](Self::make_new_folders) has created, for the first open of its log.
-    pub(crate) fn take_new_folder(&self, partition: &TopicPartition) -> Option<Vec<Entry>> {
-        let is_new = self.store.new_folders.lock().remove(partition);
-        is_new.then(|| {
-            [LEADER_EPOCHS, PartitionMetadata::FILE_NAME].map(|name| Entry::new(name, Kind::File, 0)).into()
-        })
-    }
-
-    /// Syncs the folders of the topics that only the journal has. Call it before `kseg-topics.json` is replaced.
-    pub(crate) fn sync_new_folders(&self, config: &ConfigResolver) -> Result<()> {
-        let mut paths = Vec::new();
-        for name in &config.change_log.created {
-            for index in 0..config.topics.0.get(name).map_or(0, |topic| topic.partitions) {
-                let partition = TopicPartition::new(name, index);
-                let folder = self.folder(&partition);
-                let is_synced =
-                    self.logs.lock().get(&partition).is_some_and(|log| log.inner.has_synced_folder());
-
-                paths.push((folder.join(PartitionMetadata::FILE_NAME), Kind::File));
-                paths.extend((!is_synced).then_some((folder, Kind::Dir)));
-            }
-        }
-
-        let synced = sync_all(&*self.options.backend, &paths)
-            .and_then(|()| self.shared.folder_names.sync(self.options.backend.names(), &self.path));
-        self.track_health(synced.map_err(Into::into))
-    }
-
-    /// Moves the journal's topics to `kseg-topics.json`. Call it before a frame is freed.
-    pub(crate) fn list_journalled_topics(&self) -> Result<()> {
-        let mut config = self.config.lock();
-        if !config.change_log.is_journalled() {
-            return Ok(());
-        }
-        self.sync_new_folders(&config)?;
-
-        let ConfigResolver { topics, change_log, saved, .. } = &mut *config;
-        self.track_health(change_log.rewrite(&*self.options.backend, &self.path, topics, saved))?;
-        self.claim_topics(&config, &[]);
-        Ok(())
-    }
+    let ConfigResolver { topics, change_log, saved, .. } = &mut *config;
+    dir.track_health(change_log.rewrite(&*dir.options.backend, &dir.path, topics, saved))?;
+    claim_topics(dir, &config, &[]);
+    Ok(())
 }
 
 /// Syncs `paths` concurrently. The missing ones belong to a topic that is being created or deleted.

@@ -8,6 +8,7 @@ use kseg_format::TopicPartition;
 use kseg_format::metadata_files::CleanShutdown;
 use kseg_io_backends::Backend;
 
+use super::manifest::begin_manifest;
 use super::replay::{Losses, OnDamage};
 use crate::OpenOptions;
 use crate::error::Result;
@@ -40,7 +41,7 @@ impl OfflineReplay {
             LogDir::prepare_with(path, options, opening, |_, _| Ok(Box::new(HeldByCaller)))?;
         let is_broker_dir = dir.config.lock().is_broker_dir();
         dir.is_broker_dir = is_broker_dir;
-        dir.begin_manifest()?;
+        begin_manifest(&dir)?;
         dir.shared.store.manifest.sync_reopening()?;
         // A repair may have moved batches, and checks all of them.
         dir.shared.store.resume.table.lock().clear();

@@ -42,6 +42,7 @@ use kseg_io_backends::{Backend, OpenHow, Verdict};
 use kseg_journal::Event;
 use kseg_segment::internal::unused_cut_name;
 
+use super::new_topics::list_journalled_topics;
 use super::repairer::{RepairDir, Repairer};
 use crate::embedded::partition::restore::{Applied, Restore, SideFile};
 use crate::error::class::{ErrorClass, is_permission_denied};
@@ -216,33 +217,6 @@ impl DirInner {
         }
     }
 
-    /// Restores the records that exist only in the journal, and returns warnings. The logs that it opens stay open.
-    pub(crate) fn replay_journal(&self, repair: Option<ReplayRepair<'_>>) -> Result<Vec<String>> {
-        let backend = &*self.options.backend;
-        if self.store.has_spent_journal {
-            // The frames could undo the changes of a visitor.
-            let mark = self.shared.store.manifest.read(|manifest| manifest.journal);
-            let mark = if self.store.was_current { mark } else { None };
-            self.store.journal.resume_or_remove(mark, self.options.journal_bytes)?;
-            return Ok(Vec::new());
-        }
-        if !kseg_journal::exists(backend, &self.path)? && self.journal_loss()?.is_none() {
-            return Ok(Vec::new());
-        }
-
-        let selected = self.shared.settings.recovery_mode();
-        let (on_damage, mode) = match repair {
-            Some(repair) => (OnDamage::Repair(repair), RecoveryMode { on_gap: OnGap::Fill, ..selected }),
-            None => (OnDamage::Refuse, selected),
-        };
-
-        let Losses { warnings, .. } = self.apply_journal(on_damage, mode)?;
-        for warning in &warnings {
-            self.warn(warning.clone());
-        }
-        Ok(warnings)
-    }
-
     /// Applies the journal and removes it, unless its records do not fit on the disk. A damaged one is renamed instead.
     pub(super) fn apply_journal(&self, on_damage: OnDamage<'_>, mode: RecoveryMode) -> Result<Losses> {
         let backend = &*self.options.backend;
@@ -313,7 +287,7 @@ impl DirInner {
         }
 
         let losses = std::mem::take(&mut *replay.losses.lock());
-        match self.list_journalled_topics() {
+        match list_journalled_topics(self) {
             Err(error) if error.is_disk_full() && !losses.skipped => self.store.journal.keep_replayed(),
             listed => listed.inspect_err(|_| replay.abandon())?,
         }
@@ -339,6 +313,34 @@ impl DirInner {
         }
         Ok(names.sync_dir(&self.path)?)
     }
+}
+
+/// Restores the records that exist only in the journal, and notes its losses. The logs that it opens stay open.
+pub(crate) fn replay_journal(dir: &mut DirInner, repair: Option<ReplayRepair<'_>>) -> Result<()> {
+    let backend = &*dir.options.backend;
+    if dir.store.has_spent_journal {
+        // The frames could undo the changes of a visitor.
+        let mark = dir.shared.store.manifest.read(|manifest| manifest.journal);
+        let mark = if dir.store.was_current { mark } else { None };
+        dir.store.journal.resume_or_remove(mark, dir.options.journal_bytes)?;
+        return Ok(());
+    }
+    if !kseg_journal::exists(backend, &dir.path)? && dir.journal_loss()?.is_none() {
+        return Ok(());
+    }
+
+    let selected = dir.shared.settings.recovery_mode();
+    let (on_damage, mode) = match repair {
+        Some(repair) => (OnDamage::Repair(repair), RecoveryMode { on_gap: OnGap::Fill, ..selected }),
+        None => (OnDamage::Refuse, selected),
+    };
+
+    let Losses { warnings, .. } = dir.apply_journal(on_damage, mode)?;
+    for warning in &warnings {
+        dir.warn(warning.clone());
+    }
+    dir.store.journal_losses = warnings;
+    Ok(())
 }
 
 /// Returns whether `error` comes from the device or the system instead of the data.

@@ -46,6 +46,9 @@ const CHECKED_PARTITIONS: usize = 8;
 const FOLDERS_PER_THREAD: usize = 64;
 const LIST_THREADS: usize = 4;
 
+/// The resume point of a log that is being closed.
+pub(crate) type ClosingPoint = (Key, UnsyncedPoint);
+
 impl DirInner {
     /// Starts to save resume points, which keep the work of a recovery below about `bytes`. Later calls and 0 do nothing.
     pub(crate) fn start_resume_points(self: &Arc<Self>, bytes: u64) {
@@ -70,20 +73,7 @@ impl DirInner {
             JobClass::Due.scope(|| scheduler.spawn_blocking("resume-points", Box::new(task)));
         }));
         resume.limit.store(bytes.div_ceil(4), Ordering::SeqCst);
-        self.count_recovered();
-    }
-
-    /// Counts the bytes that recovery has scanned towards the next points. A series of short runs would otherwise add up.
-    pub(crate) fn count_recovered(self: &Arc<Self>) {
-        let bytes = *self.store.resume_size.lock();
-        if bytes == 0 {
-            return;
-        }
-
-        let backlog = self.behind(bytes).iter().map(|(.., bytes)| bytes).sum();
-        if backlog > 0 {
-            self.schedule_points(self.shared.store.resume.add(backlog));
-        }
+        count_recovered(self);
     }
 }
 
@@ -291,28 +281,12 @@ impl DirInner {
         Some(stored)
     }
 
-    /// Takes a point for a shutdown, which then syncs its batches and indexes.
-    pub(crate) fn point_before_close(&self, log: &Log) -> Result<Option<(Key, UnsyncedPoint)>> {
-        let size_max = *self.store.resume_size.lock();
-        let backlog = self.backlog(log, size_max).filter(|_| log.dir() == self.folder(log.partition()));
-        let Some((key, _)) = backlog else { return Ok(None) };
-        let sync = |pending: UnsyncedPoint| match pending.point.has_producers {
-            true => log.inner.sync_snapshot(pending.point.segment.next_offset()).map(|()| pending),
-            false => Ok(pending),
-        };
-        match log.inner.take_resume_point().and_then(|pending| pending.map(sync).transpose()) {
-            Ok(pending) => Ok(pending.map(|pending| (key, pending))),
-            // The point is optional, so only the error that took the directory offline fails the shutdown.
-            Err(error) => self.shared.health.check().map(|()| None).map_err(|_| error),
-        }
-    }
-
-    /// Records those points and the state of the closed `logs` for the manifest's next sync. Returns whether that is a change.
+    /// Records the `points` and the state of the closed `logs` for the manifest's next sync. Returns whether that is a change.
     ///
     /// They can become durable before the recovery points, because an open uses neither unless its recovery point covers it.
     pub(crate) fn record_closed(
         &self,
-        points: Vec<(Key, UnsyncedPoint)>,
+        points: Vec<ClosingPoint>,
         logs: &[(TopicPartition, Arc<Log>)],
     ) -> bool {
         let is_lazy = *self.store.resume_size.lock() > 0
@@ -342,6 +316,35 @@ impl DirInner {
             closed.into_iter().for_each(|(key, closed)| table.entry(key).or_default().closed = Some(closed));
         });
         changed.is_some()
+    }
+}
+
+/// Counts the bytes that recovery has scanned towards the next points. A series of short runs would otherwise add up.
+pub(crate) fn count_recovered(dir: &Arc<DirInner>) {
+    let bytes = *dir.store.resume_size.lock();
+    if bytes == 0 {
+        return;
+    }
+
+    let backlog = dir.behind(bytes).iter().map(|(.., bytes)| bytes).sum();
+    if backlog > 0 {
+        dir.schedule_points(dir.shared.store.resume.add(backlog));
+    }
+}
+
+/// Takes a point for a shutdown, which then syncs its batches and indexes.
+pub(crate) fn point_before_close(dir: &DirInner, log: &Log) -> Result<Option<ClosingPoint>> {
+    let size_max = *dir.store.resume_size.lock();
+    let backlog = dir.backlog(log, size_max).filter(|_| log.dir() == dir.folder(log.partition()));
+    let Some((key, _)) = backlog else { return Ok(None) };
+    let sync = |pending: UnsyncedPoint| match pending.point.has_producers {
+        true => log.inner.sync_snapshot(pending.point.segment.next_offset()).map(|()| pending),
+        false => Ok(pending),
+    };
+    match log.inner.take_resume_point().and_then(|pending| pending.map(sync).transpose()) {
+        Ok(pending) => Ok(pending.map(|pending| (key, pending))),
+        // The point is optional, so only the error that took the directory offline fails the shutdown.
+        Err(error) => dir.shared.health.check().map(|()| None).map_err(|_| error),
     }
 }
 

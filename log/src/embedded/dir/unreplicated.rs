@@ -43,29 +43,6 @@ impl LogDir {
     }
 }
 
-impl DirInner {
-    /// Tries to open the postponed partitions.
-    pub(crate) fn open_postponed(&self) {
-        let postponed = self.store.postponed.lock().clone();
-        for partition in postponed {
-            match self.get(&partition) {
-                Ok(_) => _ = self.store.postponed.lock().remove(&partition),
-                Err(error) => self.background_errors.note("open-log", Err::<(), _>(error)),
-            }
-        }
-    }
-
-    /// Commits the records of a log that has just been opened, if it was postponed.
-    pub(crate) fn commit_if_postponed(&self, log: &Log) -> Result<()> {
-        let is_postponed = self.store.postponed.lock().contains(log.partition());
-        if is_postponed {
-            commit_recovered(log)?;
-            self.store.postponed.lock().remove(log.partition());
-        }
-        Ok(())
-    }
-}
-
 /// Makes the records of a log durable and visible. After a kill, the last ones may be only in the page cache.
 fn commit_recovered(log: &Log) -> Result<()> {
     match log.flush(false) {
@@ -74,5 +51,26 @@ fn commit_recovered(log: &Log) -> Result<()> {
         flushed => flushed?,
     }
     log.advance_high_watermark(log.log_end_offset());
+    Ok(())
+}
+
+/// Tries to open the postponed partitions.
+pub(crate) fn open_postponed(dir: &DirInner) {
+    let postponed = dir.store.postponed.lock().clone();
+    for partition in postponed {
+        match dir.get(&partition) {
+            Ok(_) => _ = dir.store.postponed.lock().remove(&partition),
+            Err(error) => dir.background_errors.note("open-log", Err::<(), _>(error)),
+        }
+    }
+}
+
+/// Commits the records of a log that has just been opened, if it was postponed.
+pub(crate) fn commit_if_postponed(dir: &DirInner, log: &Log) -> Result<()> {
+    let is_postponed = dir.store.postponed.lock().contains(log.partition());
+    if is_postponed {
+        commit_recovered(log)?;
+        dir.store.postponed.lock().remove(log.partition());
+    }
     Ok(())
 }

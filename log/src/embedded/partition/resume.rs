@@ -48,50 +48,11 @@ pub(crate) struct UnsyncedPoint {
 }
 
 impl Inner {
-    /// Counts appended bytes towards the next resume point.
-    #[inline]
-    pub(crate) fn note_backlog(&self, bytes: u64, deferred: &mut Deferred) {
-        let Some(shared) = &self.shared else { return };
-        for (delay_ms, due) in shared.store.resume.add(bytes).into_iter().flatten() {
-            deferred.push("resume-points", delay_ms, shared.store.resume.task(due));
-        }
-    }
-
     /// Returns the table and the log's key in it, if the table has any entries.
     fn resume_key(&self) -> Result<Option<(&Mutex<Table>, Key)>> {
         let table = self.shared.as_ref().map(|shared| &shared.store.resume.table);
         let Some(table) = table.filter(|table| !table.lock().is_empty()) else { return Ok(None) };
         Ok(read_topic_id(&*self.backend, &self.dir)?.map(|id| (table, (id, self.partition.partition))))
-    }
-
-    /// Returns the stored point if it is in `segment`, and not above `durable`. Forgets a point that cannot be used,
-    /// because the full check rewrites the indexes.
-    pub(crate) fn resume_in(&self, segment: &Segment, durable: Offset) -> Result<Option<Point>> {
-        let Some((table, key)) = self.resume_key()? else { return Ok(None) };
-        let Some(point) = table.lock().get(&key).and_then(|entry| entry.point) else { return Ok(None) };
-        let epoch = self.epochs.read().latest().map(|entry| entry.epoch);
-        if point.segment.next_offset() <= durable
-            && segment.can_resume(&point.segment, epoch).map_err(|e| self.wrap(e))?
-        {
-            return Ok(Some(point));
-        }
-        table.lock().remove(&key);
-        Ok(None)
-    }
-
-    /// Removes a point that a truncation has passed. This must succeed before the next append reuses its offsets.
-    pub(crate) fn lower_resume_point(&self) -> Result<()> {
-        let (marks, Some(shared)) = (self.marks(), &self.shared) else { return Ok(()) };
-        let found = if marks.truncations > 0 { self.resume_key()? } else { None };
-        let Some((table, key)) = found else { return Ok(()) };
-        let mut table = table.lock();
-        let point = table.get(&key).and_then(|entry| entry.point);
-        if point.is_none_or(|point| point.segment.next_offset() <= marks.log_end.offset) {
-            return Ok(());
-        }
-        table.remove(&key);
-        record(&shared.store.manifest, &table);
-        shared.store.manifest.sync_before_removal()
     }
 
     /// Takes a point at the end of the segments, and writes the producer snapshot that it needs.
@@ -138,4 +99,43 @@ impl Inner {
         }
         Ok(())
     }
+}
+
+/// Counts appended bytes towards the next resume point.
+#[inline]
+pub(crate) fn note_backlog(log: &Inner, bytes: u64, deferred: &mut Deferred) {
+    let Some(shared) = &log.shared else { return };
+    for (delay_ms, due) in shared.store.resume.add(bytes).into_iter().flatten() {
+        deferred.push("resume-points", delay_ms, shared.store.resume.task(due));
+    }
+}
+
+/// Removes a point that a truncation has passed. This must succeed before the next append reuses its offsets.
+pub(crate) fn lower_resume_point(log: &Inner) -> Result<()> {
+    let (marks, Some(shared)) = (log.marks(), &log.shared) else { return Ok(()) };
+    let found = if marks.truncations > 0 { log.resume_key()? } else { None };
+    let Some((table, key)) = found else { return Ok(()) };
+    let mut table = table.lock();
+    let point = table.get(&key).and_then(|entry| entry.point);
+    if point.is_none_or(|point| point.segment.next_offset() <= marks.log_end.offset) {
+        return Ok(());
+    }
+    table.remove(&key);
+    record(&shared.store.manifest, &table);
+    shared.store.manifest.sync_before_removal()
+}
+
+/// Returns the stored point if it is in `segment`, and not above `durable`. Forgets a point that cannot be used,
+/// because the full check rewrites the indexes.
+pub(crate) fn resume_in(log: &Inner, segment: &Segment, durable: Offset) -> Result<Option<Point>> {
+    let Some((table, key)) = log.resume_key()? else { return Ok(None) };
+    let Some(point) = table.lock().get(&key).and_then(|entry| entry.point) else { return Ok(None) };
+    let epoch = log.epochs.read().latest().map(|entry| entry.epoch);
+    if point.segment.next_offset() <= durable
+        && segment.can_resume(&point.segment, epoch).map_err(|e| log.wrap(e))?
+    {
+        return Ok(Some(point));
+    }
+    table.lock().remove(&key);
+    Ok(None)
 }
