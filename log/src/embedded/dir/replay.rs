@@ -134,10 +134,8 @@ struct Run {
 
 enum Sink {
     Log(Box<Log>, Restore),
-    /// The log cannot be opened now. Its next open applies the file.
+    /// The log cannot be opened now. Its next open applies the file, which is in its folder or [parked](Replay::park).
     Pending(SideFile),
-    /// The folder is unwritable, or it or a segment is lost and the user may replace the folder.
-    Parked(SideFile),
     /// The log has rejected a batch, so the later ones are skipped.
     Rejected(Box<Log>, Restore),
 }
@@ -563,7 +561,7 @@ impl Replay<'_> {
                 other => other,
             };
 
-            if let Sink::Pending(file) | Sink::Parked(file) = &mut sink {
+            if let Sink::Pending(file) = &mut sink {
                 if !batches.is_empty() {
                     target.pending_end = target.pending_end.max(offsets.end);
                 }
@@ -598,9 +596,10 @@ impl Replay<'_> {
         self.dir.is_only_copy() && is_permission_denied(error)
     }
 
+    /// Returns the pending file for a folder that is unwritable, or that the user may replace because it or a segment is lost.
     fn park(&self, (id, index): (Uuid, i32)) -> Result<Sink> {
-        SideFile::create(&*self.dir.options.backend, &parked::path(&self.dir.path, id, index))
-            .map(Sink::Parked)
+        let path = parked::path(&self.dir.path, id, index);
+        SideFile::create(&*self.dir.options.backend, &path).map(Sink::Pending)
     }
 
     fn open(&self, key: (Uuid, i32), partition: &TopicPartition) -> Result<Sink> {
@@ -707,10 +706,7 @@ impl Replay<'_> {
 
         self.each_target(|_, target| match target.sink.take() {
             None => Ok(()),
-            Some(Sink::Parked(file)) => file.finish(&*self.dir.options.backend, &self.dir.path),
-            Some(Sink::Pending(file)) => {
-                file.finish(&*self.dir.options.backend, &self.dir.folder(&target.partition))
-            }
+            Some(Sink::Pending(file)) => file.finish(&*self.dir.options.backend),
             Some(Sink::Log(mut log, restore) | Sink::Rejected(mut log, restore)) => {
                 restore.finish(&mut log)?;
                 self.dir.logs.lock().insert(target.partition.clone(), Arc::from(log));

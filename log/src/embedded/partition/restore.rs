@@ -327,7 +327,7 @@ impl Restore {
         }
 
         let backend = log.inner.backend.clone();
-        self.conflict.map_or(Ok(()), |saved| saved.finish(&*backend, log.dir()))?;
+        self.conflict.map_or(Ok(()), |saved| saved.finish(&*backend))?;
         if log.owner.report.missing_up_to.is_some_and(|point| point <= log.inner.log_end()) {
             log.report_mut().missing_up_to = None;
         }

@@ -11,7 +11,7 @@ use kseg_io_backends::{Backend, Op, OpenHow, RawFile, write_all};
 use crate::error::Result;
 use crate::file_limits::PENDING_SIZE_MAX;
 use crate::files::chunk::{Chunk, ChunkKind};
-use crate::own_files::PENDING;
+use crate::own_files::{PENDING, parent_of};
 
 /// A file that is written sequentially, and gets its name only when it is complete and synced.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ impl SideFile {
         Ok(())
     }
 
-    pub(crate) fn finish(self, backend: &dyn Backend, folder: &Path) -> Result<()> {
+    pub(crate) fn finish(self, backend: &dyn Backend) -> Result<()> {
         self.file.submit(Op::Flush { metadata: true }).wait().result?;
         let (names, temporary) = (backend.names(), Self::temporary(&self.path));
 
@@ -57,7 +57,7 @@ impl SideFile {
             Some(earlier) if earlier.len >= self.len => _ = names.remove(&temporary)?,
             _ => names.rename(&temporary, &self.path)?,
         }
-        Ok(names.sync_dir(folder)?)
+        Ok(names.sync_dir(parent_of(&self.path))?)
     }
 }
 
