@@ -681,23 +681,16 @@ impl Replay<'_> {
     }
 
     fn finish(&self) -> Result<()> {
+        let empty_run = |offsets, kind| Run { offsets, batches: Vec::new(), kind };
         for (key, offsets) in &self.lost {
             if let Some(target) = self.targets.get(key) {
-                target.lock().runs.push(Run {
-                    offsets: offsets.clone(),
-                    batches: Vec::new(),
-                    kind: ChunkKind::Exact,
-                });
+                target.lock().runs.push(empty_run(offsets.clone(), ChunkKind::Exact));
             }
         }
         for target in self.targets.values() {
             let mut target = target.lock();
             if let Some(offset) = target.deletion {
-                target.runs.push(Run {
-                    offsets: offset..offset,
-                    batches: Vec::new(),
-                    kind: ChunkKind::Deletion,
-                });
+                target.runs.push(empty_run(offset..offset, ChunkKind::Deletion));
             }
         }
 
