@@ -638,7 +638,7 @@ impl Replay<'_> {
 
         match repair.repairer.before_replay(RepairDir(self.dir), Arc::clone(repair.backend), partition) {
             // A pending file may still fit. The store then repeats the repair, and reports its failure.
-            Err(failure) if !is_io(&failure) || ErrorClass::of(&failure) == ErrorClass::DiskFull => {
+            Err(failure) if !is_io(&failure) || failure.is_disk_full() => {
                 return Err(error);
             }
             repaired => repaired?,

@@ -25,7 +25,6 @@ use kseg_segment::{FileKind, Suffix, file_name};
 
 use crate::embedded::dir_shared::resume::{ClosedLog, Due, Entry, Key, Table, record};
 use crate::embedded::partition::resume::UnsyncedPoint;
-use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
 use crate::files::manifest::modified_ns;
 use crate::files::offloaded::Offloaded;
@@ -201,8 +200,7 @@ impl DirInner {
             _ => Ok(()),
         };
         match saved {
-            Err(error)
-                if ErrorClass::of(&error) == ErrorClass::DiskFull && self.shared.health.check().is_ok() => {}
+            Err(error) if error.is_disk_full() && self.shared.health.check().is_ok() => {}
             saved => self.background_errors.note("resume-points", saved),
         }
     }

@@ -28,7 +28,6 @@ pub(crate) use self::side_file::SideFile;
 use crate::embedded::hooks;
 use crate::embedded::partition::membership::DirJournal;
 use crate::embedded::partition::tail::{Block, Budget, Combine};
-use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
 use crate::file_limits::PENDING_SIZE_MAX;
 use crate::files::chunk::{Chunk, ChunkKind};
@@ -168,7 +167,7 @@ impl Restore {
 
         if log.inner.store.tail.size() == 0 {
             match log.inner.store_deletion(offset) {
-                Err(error) if is_full(&error) && self.journal.is_some() => log.inner.check_usable()?,
+                Err(error) if error.is_disk_full() && self.journal.is_some() => log.inner.check_usable()?,
                 stored => return stored.map(|()| Applied::Done),
             }
         }
@@ -209,7 +208,7 @@ impl Restore {
 
         // A backup may have these records. A repeated replay would find no gap, so the evidence must come first.
         match accept_loss(log, start..end, ManifestWriter::sync) {
-            Err(error) if is_full(&error) && self.journal.is_some() && self.is_store => {
+            Err(error) if error.is_disk_full() && self.journal.is_some() && self.is_store => {
                 log.inner.store.tail.has_unstored_loss.store(true, Ordering::Relaxed);
             }
             accepted => accepted?,
@@ -294,7 +293,7 @@ impl Restore {
             Combine::Never => log.append_copy(batches.clone(), LeaderEpoch::new(i32::MAX)).map(drop),
             _ => log.inner.append_combined(&[Block::new(before..end, batches.clone(), how)], &Budget::new()),
         });
-        let lacks_space = appended.as_ref().is_err_and(is_full);
+        let lacks_space = appended.as_ref().is_err_and(Error::is_disk_full);
         let goes_to_tail = waits || (lacks_space && journal.is_some());
         match &self.journal {
             Some(_) if goes_to_tail && has_transaction(&batches) => {
@@ -415,10 +414,6 @@ fn is_short_of_space(log: &Log, size: usize) -> bool {
 /// Returns whether a batch belongs to a producer's transaction. Readers take all records of a tail for committed ones.
 fn has_transaction(batches: &[u8]) -> bool {
     Batches::new(batches).flatten().any(|batch| batch.header().is_transactional())
-}
-
-fn is_full(error: &Error) -> bool {
-    ErrorClass::of(error) == ErrorClass::DiskFull
 }
 
 /// Lists `offsets` among the losses of a store, and calls `sync` with its manifest.
