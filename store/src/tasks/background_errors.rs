@@ -11,6 +11,7 @@ use crate::{Error, ErrorKind};
 
 const MAX_ERRORS: usize = 100;
 
+#[derive(Default)]
 pub(crate) struct BackgroundErrors(Mutex<State>);
 
 #[derive(Default)]
@@ -26,10 +27,6 @@ struct State {
 }
 
 impl BackgroundErrors {
-    pub(crate) fn new() -> Self {
-        BackgroundErrors(Mutex::new(State::default()))
-    }
-
     pub(crate) fn push(&self, error: Error) {
         tracing::warn!(%error, "background task failed");
         self.0.lock().push(error);
@@ -81,7 +78,7 @@ mod tests {
 
     #[test]
     fn omitted_errors_count_as_a_full_disk_only_if_all_of_them_do() {
-        let errors = BackgroundErrors::new();
+        let errors = BackgroundErrors::default();
         for kind in [ErrorKind::Other, ErrorKind::DiskFull] {
             (0..MAX_ERRORS).for_each(|number| errors.push(Error::with_kind(ErrorKind::DiskFull, number)));
             errors.push(Error::with_kind(kind, "first omitted"));

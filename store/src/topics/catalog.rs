@@ -129,7 +129,6 @@ impl Catalog {
         limits: Limits,
         archive: Option<Arc<dyn Remote>>,
     ) -> Self {
-        let errors = BackgroundErrors::new();
         let dir = Arc::new(dir);
         dir.limit_tails(limits.tail_bytes, limits.batch_bytes);
         let committer = (limits.journal_bytes > 0).then(|| Committer::new(dir.clone(), timer.clone()));
@@ -141,7 +140,7 @@ impl Catalog {
             removing: Arc::default(),
             compaction: OnceLock::new(),
             alarm: Arc::default(),
-            errors,
+            errors: BackgroundErrors::default(),
             timer,
             worker: Worker::default(),
             archive,

@@ -166,7 +166,7 @@ struct State {
 }
 
 /// A commit that has not finished.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct QueuedCommit {
     /// Its position among the commits of the queue, from 1.
     number: u64,
@@ -223,15 +223,7 @@ struct Lost {
 
 impl QueuedCommit {
     fn new(number: u64, start: u64) -> QueuedCommit {
-        QueuedCommit {
-            number,
-            offsets: start..start,
-            bytes: 0,
-            saves: Saves::default(),
-            deletions: Deletions::default(),
-            atomic: None,
-            waiters: None,
-        }
+        QueuedCommit { number, offsets: start..start, ..QueuedCommit::default() }
     }
 
     fn quiet_saves(&self) -> u64 {

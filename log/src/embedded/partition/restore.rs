@@ -55,7 +55,7 @@ pub(crate) enum Applied {
 }
 
 /// The progress of a replay into one log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Restore {
     on_gap: OnGap,
     /// The offset below which compaction may have changed batches.
@@ -77,15 +77,7 @@ impl Restore {
         journal: Option<Arc<dyn DirJournal>>,
         is_store: bool,
     ) -> Self {
-        Restore {
-            on_gap,
-            compacted,
-            journal,
-            is_store,
-            restored_bytes: 0,
-            conflict: None,
-            has_diverged: false,
-        }
+        Restore { on_gap, compacted, journal, is_store, ..Restore::default() }
     }
 
     /// Applies the batches of a chunk. A chunk without batches stands for one that was lost with its frame.
