@@ -245,20 +245,17 @@ impl DirInner {
         if !synced.is_empty() || backlog >= size_max.div_ceil(4) {
             self.write_checkpoints(&[RECOVERY_POINTS])?;
         }
-        let stored = self.update_table(|table| {
+        let changed = self.change_table(|table| {
             for (key, log, pending) in synced {
                 if log.inner.marks().truncations == pending.truncations {
                     table.insert(key, Entry { point: Some(pending.point), closed: None });
                 }
             }
         });
-        result.and(stored)
-    }
 
-    /// Works like [`change_table`](Self::change_table), and syncs the manifest.
-    fn update_table(&self, change: impl FnOnce(&mut Table)) -> Result<()> {
-        let Some(_table) = self.change_table(change) else { return Ok(()) };
-        self.track_health(self.shared.store.manifest.sync())
+        let Some(_table) = changed else { return result };
+        let stored = self.track_health(self.shared.store.manifest.sync());
+        result.and(stored)
     }
 
     /// Records the table if `change` changes it, without the partitions that no longer exist, and returns it then.
