@@ -55,7 +55,7 @@ fn correct_checksums(file: &mut [u8]) {
 fn open(backend: &Arc<dyn Backend>) -> kseg_log::Result<LogDir> {
     let scheduler = ManualScheduler::new(Arc::new(ManualClock::new(1000)));
     StoreDir::open(Path::new(ROOT), LogDirOptions { scheduler, ..LogDirOptions::new(backend.clone()) })
-        .map(StoreDir::into_inner)
+        .map(|dir| dir.0)
 }
 
 fn closed_store() -> Arc<dyn Backend> {

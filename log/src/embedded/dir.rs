@@ -36,9 +36,9 @@ pub(crate) struct DirStore {
     was_undisturbed: bool,
     /// Whether the open leaves a checkpoint of high watermarks to its logs.
     wants_watermarks: bool,
-    identity: Option<u64>,
+    pub(super) identity: Option<u64>,
     /// Whether the directory is a plain copy of a store that was open.
-    was_live_copy: bool,
+    pub(super) was_live_copy: bool,
     /// Whether the directory had a file of the journal.
     had_journal: bool,
     /// Whether the store was not closed, and had lost the manifest that would claim its journal.

@@ -153,17 +153,6 @@ impl DirInner {
         Ok(())
     }
 
-    /// See [`StoreDir::note_identity`](crate::embedded::store_api::StoreDir::note_identity).
-    pub(crate) fn note_identity(&self) -> Result<()> {
-        if !self.store.was_live_copy {
-            return Ok(());
-        }
-
-        let manifest = &self.shared.store.manifest;
-        manifest.record([Change::Identity(self.store.identity)]);
-        manifest.sync_if_space()
-    }
-
     fn has_folders(&self) -> Result<bool> {
         let entries = self.options.backend.names().list_names(&self.path)?;
         Ok(entries.iter().any(|entry| entry.kind == Kind::Dir))

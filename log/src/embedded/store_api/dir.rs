@@ -5,6 +5,7 @@ use crate::embedded::commit::{Delivery, through_journal};
 use crate::embedded::dir::repairer::Repairer;
 use crate::error::Result;
 use crate::files::config::topics_file::Topic;
+use crate::files::manifest::Change;
 use crate::kafka::dir::{LogDir, LogDirOptions, TopicSurvey};
 use crate::kafka::partition::flush_together::sync_folders_together;
 use crate::runtime::removals::Owner;
@@ -17,7 +18,8 @@ use std::sync::Arc;
 
 /// A data directory that was opened for a store. It also has the methods of [`LogDir`].
 #[derive(Debug)]
-pub struct StoreDir(LogDir);
+#[non_exhaustive]
+pub struct StoreDir(pub LogDir);
 
 impl std::ops::Deref for StoreDir {
     type Target = LogDir;
@@ -79,7 +81,13 @@ impl StoreDir {
 
     /// Records that this directory is no longer a copy whose files may be from different moments.
     pub fn note_identity(&self) -> Result<()> {
-        self.inner.note_identity()
+        if !self.inner.store.was_live_copy {
+            return Ok(());
+        }
+
+        let manifest = &self.inner.shared.store.manifest;
+        manifest.record([Change::Identity(self.inner.store.identity)]);
+        manifest.sync_if_space()
     }
 
     /// Returns whether the store was closed, and its shared files were as that close had left them.
@@ -181,11 +189,6 @@ impl StoreDir {
         begin: impl FnOnce(Uuid) -> Result<(), IoError>,
     ) -> Result<Topic> {
         self.import(name, config, logs, begin)
-    }
-
-    /// Gives up the calls of a store.
-    pub fn into_inner(self) -> LogDir {
-        self.0
     }
 
     /// Works like [`LogDir::get`].
