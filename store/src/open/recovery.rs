@@ -35,10 +35,9 @@ pub(crate) fn recover(
         backend.names().sync_dir(dir.path()).map_err(Error::storage)?;
     }
     store.catalog.resume_deletions(entries)?;
-    let (present, survey) = dir.contents_at_open()?;
-    let topics = survey.failed.into_iter().next().map_or(Ok(survey.topics), |(_, error)| Err(error));
     // An archive uploads all topics at once.
-    let mut untouched = if store.catalog.archive.is_some() { BTreeMap::new() } else { dir.find_untouched()? };
+    let (present, survey, mut untouched) = dir.contents_at_open(store.catalog.archive.is_none())?;
+    let topics = survey.failed.into_iter().next().map_or(Ok(survey.topics), |(_, error)| Err(error));
     if repairs_losses && present.len() <= REPAIRED_AT_ONCE_MAX {
         untouched.clear();
     }

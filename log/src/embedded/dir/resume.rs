@@ -92,7 +92,7 @@ impl LogDir {
 }
 
 impl DirInner {
-    /// See [`StoreDir::find_untouched`](crate::embedded::store_api::StoreDir::find_untouched).
+    /// See [`StoreDir::contents_at_open`](crate::embedded::store_api::StoreDir::contents_at_open).
     pub(crate) fn find_untouched(&self) -> Result<BTreeMap<TopicPartition, ClosedLog>> {
         let _call = self.serve()?;
         let table = self.shared.store.resume.table.lock().clone();

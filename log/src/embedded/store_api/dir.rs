@@ -147,10 +147,17 @@ impl StoreDir {
     }
 
     /// Works like [`LogDir::partitions`] and [`LogDir::survey`] for a directory that has just been opened.
-    pub fn contents_at_open(&self) -> Result<(Vec<TopicPartition>, TopicSurvey)> {
+    ///
+    /// With `finds_untouched`, also returns the partitions that are not open and whose folders are as the last clean shutdown left
+    /// them. They need no recovery, even after a crash. Directly after a clean shutdown, the folders are not inspected.
+    pub fn contents_at_open(
+        &self,
+        finds_untouched: bool,
+    ) -> Result<(Vec<TopicPartition>, TopicSurvey, BTreeMap<TopicPartition, ClosedLog>)> {
         let partitions = self.inner.known_partitions()?;
         let survey = self.survey_of(&partitions)?;
-        Ok((partitions, survey))
+        let untouched = if finds_untouched { self.inner.find_untouched()? } else { BTreeMap::new() };
+        Ok((partitions, survey, untouched))
     }
 
     /// Returns the logs that are open.
@@ -168,12 +175,6 @@ impl StoreDir {
     /// Returns the partitions that must exist, with their last durable state.
     pub fn claimed_logs(&self) -> Vec<(TopicPartition, ClosedLog)> {
         self.inner.claimed_logs()
-    }
-
-    /// Returns the partitions that are not open and whose folders are as the last clean shutdown left them. They need
-    /// no recovery, even after a crash. Directly after a clean shutdown, the folders are not inspected.
-    pub fn find_untouched(&self) -> Result<BTreeMap<TopicPartition, ClosedLog>> {
-        self.inner.find_untouched()
     }
 
     /// Creates a topic with a new id, and moves closed logs from the same file system into its place.
