@@ -36,10 +36,7 @@ impl Store {
     /// Replaces the forwarders' file, atomically and durably.
     pub fn write_forwarded(&self, contents: &[u8]) -> Result<()> {
         // The lock keeps out a shutdown, which would release the directory.
-        let closed = self.shared.catalog.closed.lock();
-        if *closed {
-            return Err(self.shared.catalog.closed_error());
-        }
+        let _closed = self.shared.catalog.lock_open()?;
 
         let source = OpenStore::new(&self.shared);
         FORWARDED_LIMIT

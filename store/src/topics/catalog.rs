@@ -24,7 +24,7 @@ use crate::space::alarm::SpaceAlarm;
 use crate::space::remote::{DELETED_TOPIC_PREFIX, Remote};
 use crate::space::removals::{self, Removing};
 use crate::space::reserve::{Permit, Reserve};
-use crate::sync::{Mutex, OnceLock};
+use crate::sync::{Mutex, MutexGuard, OnceLock};
 use crate::tasks::background_errors::BackgroundErrors;
 use crate::tasks::worker::Worker;
 use crate::topics::config::{Settings, pairs};
@@ -177,6 +177,12 @@ impl Catalog {
         Error::Closed { path: self.dir.path().to_owned() }
     }
 
+    /// Takes the lock [`closed`](Self::closed), or fails if the catalog is closed.
+    pub(crate) fn lock_open(&self) -> Result<MutexGuard<'_, bool>> {
+        let closed = self.closed.lock();
+        if *closed { Err(self.closed_error()) } else { Ok(closed) }
+    }
+
     /// Opens a topic that exists in the directory. The partitions for which `untouched` has a state stay closed.
     pub(crate) fn load(
         &self,
@@ -261,10 +267,7 @@ impl Catalog {
     }
 
     fn create_or_alter(&self, name: &str, config: &TopicConfig) -> Result<Arc<TopicState>> {
-        let closed = self.closed.lock();
-        if *closed {
-            return Err(self.closed_error());
-        }
+        let _closed = self.lock_open()?;
         self.finish_deletion(name)?;
         let topic = match self.get(name) {
             Some(topic) => topic,
@@ -433,10 +436,7 @@ impl Catalog {
     }
 
     fn delete_topic(&self, name: &str) -> Result<()> {
-        let closed = self.closed.lock();
-        if *closed {
-            return Err(Error::Closed { path: self.dir.path().to_owned() });
-        }
+        let _closed = self.lock_open()?;
         let dormant = self.topics.lock().dormant.get(name).map(|topic| (topic.id, topic.logs.len()));
         let open = self.get(name);
         match dormant.or(open.as_ref().map(|topic| (topic.id, topic.slots.len()))) {

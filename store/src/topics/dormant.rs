@@ -198,10 +198,7 @@ impl Catalog {
 
     /// Opens all partitions of a topic, if it exists.
     pub(crate) fn wake(&self, name: &str) -> Result<()> {
-        let closed = self.closed.lock();
-        if *closed {
-            return Err(self.closed_error());
-        }
+        let _closed = self.lock_open()?;
         let is_dormant = self.topics.lock().dormant.contains_key(name);
         if is_dormant && let Some(entry) = self.dir.topic(name)? {
             self.load_dormant(name, &entry)?;
