@@ -55,7 +55,7 @@ impl Store {
         let flushed = flush(catalog, Goal::InSegment);
         let moved = catalog.dir.checkpoint_journal().map_err(Error::from);
 
-        for queue in open_queues(catalog) {
+        for queue in catalog.queues() {
             queue.log().write_indexes();
         }
         flushed.and(moved)
@@ -77,19 +77,11 @@ fn begin(catalog: &Catalog, goal: Goal) -> Vec<(Arc<Queue>, Ack)> {
         Some(committer) if goal == Goal::Durable && catalog.dir.offline().is_none() => {
             committer.unflushed.due()
         }
-        _ => open_queues(catalog),
+        _ => catalog.queues(),
     };
 
     let begin = |queue: Arc<Queue>| queue.begin_flush(goal).ok().map(|ack| (queue, ack));
     queues.into_iter().filter_map(begin).collect()
-}
-
-fn open_queues(catalog: &Catalog) -> Vec<Arc<Queue>> {
-    let mut queues = Vec::new();
-    for topic in catalog.topics() {
-        queues.extend(topic.queues().cloned());
-    }
-    queues
 }
 
 /// Returns the queues whose flushes do not share the journal's sync.

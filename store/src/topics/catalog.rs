@@ -162,6 +162,11 @@ impl Catalog {
         self.topics.lock().open.values().cloned().collect()
     }
 
+    /// Returns the queues of the open partitions.
+    pub(crate) fn queues(&self) -> Vec<Arc<Queue>> {
+        self.topics().iter().flat_map(|topic| topic.queues().cloned()).collect()
+    }
+
     pub(crate) fn partition_count(&self) -> usize {
         *self.partitions.lock()
     }

@@ -140,7 +140,7 @@ impl Maintenance {
             let is_oversized = |queue: &Arc<Queue>| {
                 queue.offload.is_none() && oversized::excess_bytes(queue.log()).is_some()
             };
-            if !self.catalog.dir.was_clean() && self.queues().iter().any(is_oversized) {
+            if !self.catalog.dir.was_clean() && self.catalog.queues().iter().any(is_oversized) {
                 self.catch_up(&mut state);
             }
             self.connect_alarm(scheduler);
@@ -204,7 +204,7 @@ impl Maintenance {
             overdue::request_inspection(&self.catalog);
         }
 
-        for queue in self.queues().iter().filter(|queue| queue.repairs_itself()) {
+        for queue in self.catalog.queues().iter().filter(|queue| queue.repairs_itself()) {
             // The loss is recorded, and the next reader finds the damage again.
             if let Err(error) = state.repairs.repair(&self.catalog, queue) {
                 tracing::warn!(%error, "cannot repair a partition before the shutdown");
@@ -250,16 +250,12 @@ impl Maintenance {
         false
     }
 
-    fn queues(&self) -> Vec<Arc<Queue>> {
-        self.catalog.topics().iter().flat_map(|topic| topic.queues().cloned()).collect()
-    }
-
     /// Searches for the damage that has stopped a backup, and returns whether the store's options allowed a repair.
     pub(crate) fn repair_all(&self) -> Result<bool> {
         let _state = self.state.lock();
         let mut has_changed = false;
 
-        for queue in self.queues() {
+        for queue in self.catalog.queues() {
             deletion::store_journalled(&self.catalog, &queue)?;
             queue.damage.search(queue.log())?;
             if repair_known(&self.catalog, &queue)? {
