@@ -10,6 +10,7 @@ use kseg_log::LogConfig;
 use crate::handles::partition::Unavailable;
 use crate::handles::store::Shared;
 use crate::sync::{block_on, note_drops};
+use crate::tasks::worker::Lane;
 use crate::topics::catalog::TopicState;
 use crate::topics::config::base_config;
 use crate::topics::slot::PartitionSlot;
@@ -134,7 +135,9 @@ impl Topic {
         }
 
         self.check_index(index)?;
-        Box::pin(self.store.catalog.open_partition_async(&self.state, index)).await?;
+        let (catalog, topic) = (Arc::clone(&self.store.catalog), Arc::clone(&self.state));
+        let open = move || catalog.open_partition(&topic, index).map(drop);
+        Box::pin(self.store.catalog.worker.call_in(Lane::Topics, open)).await?;
         self.queue(index)
     }
 

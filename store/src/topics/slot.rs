@@ -10,7 +10,6 @@ use kseg_log::{Isolation, TopicPartition};
 
 use crate::space::offload::Offload;
 use crate::sync::{Mutex, MutexGuard, OnceLock};
-use crate::tasks::worker::Lane;
 use crate::topics::catalog::{Catalog, LOAD_THREADS, TopicState};
 use crate::write::queue::{Cleanup, Queue};
 use crate::{Error, Result};
@@ -115,16 +114,6 @@ impl Catalog {
     pub(crate) fn open_partition<'t>(&self, topic: &'t TopicState, index: u32) -> Result<&'t Arc<Queue>> {
         let _opening = self.begin_opening(topic)?;
         self.fill_slot(topic, index)
-    }
-
-    /// Works like [`open_partition`](Self::open_partition) without blocking the thread.
-    pub(crate) async fn open_partition_async(
-        self: &Arc<Self>,
-        topic: &Arc<TopicState>,
-        index: u32,
-    ) -> Result<()> {
-        let (catalog, topic) = (Arc::clone(self), Arc::clone(topic));
-        self.worker.call_in(Lane::Topics, move || catalog.open_partition(&topic, index).map(drop)).await
     }
 
     /// Opens all partitions of `topic` that can be opened, and returns the first error.
