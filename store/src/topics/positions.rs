@@ -196,7 +196,7 @@ impl Positions {
 
         let announcement = Announcement::new(queue, &table);
         for save in saves {
-            save.hold(&announcement.notice);
+            save.notice = Some(Arc::clone(&announcement.notice));
         }
         self.unwritten.lock().push(Arc::clone(&announcement));
         Some(announcement)
@@ -223,14 +223,14 @@ impl Positions {
     fn to_announce(&self, queue: &Queue, saves: &[Save]) -> Table {
         // The queue comes first, because a commit moves its saves from there to the table.
         let is_undone = |queued: &Saves| {
-            saves.iter().any(|save| queued.of(save.key()).any(|earlier| !save.advances(earlier.offset())))
+            saves.iter().any(|save| queued.of(&save.key).any(|earlier| !save.advances(earlier.offset)))
         };
         let undoes_queued = queue.pending_save(is_undone).is_some();
 
         let saved = self.saved.lock();
-        let current = |save: &Save| saved.as_ref().ok()?.get(save.key()).copied();
+        let current = |save: &Save| saved.as_ref().ok()?.get(&save.key).copied();
         let selected = saves.iter().filter(|save| undoes_queued || !save.advances(current(save)));
-        selected.map(|save| (save.key().to_owned(), save.offset().unwrap_or(0))).collect()
+        selected.map(|save| (save.key.clone(), save.offset.unwrap_or(0))).collect()
     }
 
     /// Durably removes a position in `topic`, and the consumer's count with its last one. Returns whether it existed.

@@ -37,13 +37,13 @@ pub(crate) struct Interest(Arc<()>);
 /// A change of one position.
 pub(crate) struct Save {
     table: Arc<Saved>,
-    key: String,
+    pub(crate) key: String,
     /// `None` removes the position.
-    offset: Option<u64>,
+    pub(crate) offset: Option<u64>,
     /// `None` if the caller always waits.
     interest: Option<Weak<()>>,
     /// The notice of this save, which stays in the snapshot of the positions while it is held.
-    notice: Option<Arc<String>>,
+    pub(crate) notice: Option<Arc<String>>,
     /// Whether only its `Ack` reports a failure. A cancelled save promises nothing, so it is no lost record.
     pub(crate) is_quiet: bool,
 }
@@ -62,21 +62,9 @@ impl Save {
         self.interest.as_ref().is_some_and(|interest| interest.strong_count() == 0)
     }
 
-    pub(crate) fn key(&self) -> &str {
-        &self.key
-    }
-
-    pub(crate) fn offset(&self) -> Option<u64> {
-        self.offset
-    }
-
     /// Returns whether this keeps or raises an existing position.
     pub(crate) fn advances(&self, position: Option<u64>) -> bool {
         position.is_some() && self.offset >= position
-    }
-
-    pub(crate) fn hold(&mut self, notice: &Arc<String>) {
-        self.notice = Some(Arc::clone(notice));
     }
 
     pub(crate) fn record(&self) -> Record<'_> {

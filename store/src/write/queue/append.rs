@@ -52,7 +52,7 @@ impl Queue {
     ) -> Result<Ack> {
         let batch = self.state.lock().batches.empty_batch(&self.log, usize::MAX);
         let whole = WholeBatch::new(batch, records)?;
-        let (records, bytes) = (whole.len(), whole.size);
+        let (records, bytes) = (whole.batch.writer.waiting() as u64, whole.size);
 
         let mut attempt = Attempt::First;
         loop {

@@ -89,10 +89,6 @@ impl WholeBatch {
         }
         Ok(WholeBatch { batch, size })
     }
-
-    pub(super) fn len(&self) -> u64 {
-        self.batch.writer.waiting() as u64
-    }
 }
 
 /// The batches of the next commit.

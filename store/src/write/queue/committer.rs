@@ -208,7 +208,7 @@ impl Committer {
 
         let started = (listed.len() >= CONGESTED_QUEUES).then(Instant::now);
         let mut wakeups = group.run();
-        wakeups.add_threads(threads);
+        wakeups.threads.extend(threads);
         if self.dir.has_zeros_for_syncs() {
             lone.note_group(&group.queues, group.bytes);
         }

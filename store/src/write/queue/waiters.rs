@@ -22,8 +22,8 @@ pub(super) struct Waiters {
 #[derive(Debug, Default)]
 #[must_use]
 pub(super) struct Wakeups {
-    threads: Vec<Signal>,
-    tasks: Vec<Waker>,
+    pub(super) threads: Vec<Signal>,
+    pub(super) tasks: Vec<Waker>,
 }
 
 impl Wakeups {
@@ -34,14 +34,6 @@ impl Wakeups {
             self.tasks.extend(waiters.tasks);
             self.tasks.extend(waiters.blocked);
         }
-    }
-
-    pub(super) fn add_tasks(&mut self, wakers: Vec<Waker>) {
-        self.tasks.extend(wakers);
-    }
-
-    pub(super) fn add_threads(&mut self, signal: Option<Signal>) {
-        self.threads.extend(signal);
     }
 
     #[inline]
