@@ -60,7 +60,15 @@ struct Files {
 
 impl Overflow {
     pub(crate) fn load(backend: Arc<dyn Backend>, dir: &Path) -> Result<Arc<Overflow>> {
-        let (files, table) = Files::load(backend, dir)?;
+        let (files, newest) = Files::read(backend, dir)?;
+        if let Some((bytes, _)) = &newest {
+            // After a crash the newest table may be only in the page cache, and the next save overwrites the other one.
+            let names = files.backend.names();
+            let written = names.write(&files.path(files.sequence), bytes, true);
+            written.and_then(|()| names.sync_dir(dir)).map_err(Error::storage)?;
+        }
+
+        let table = newest.map(|(_, table)| table).unwrap_or_default();
         Ok(Arc::new(Overflow {
             files: Mutex::new(files),
             table: Mutex::new(Durable { table, in_doubt: false }),
@@ -205,16 +213,6 @@ impl Files {
             }
         }
         Ok((this, newest))
-    }
-
-    fn load(backend: Arc<dyn Backend>, dir: &Path) -> Result<(Files, Table)> {
-        let (this, newest) = Files::read(backend, dir)?;
-        // After a crash the newest table may be only in the page cache, and the next save overwrites the other one.
-        let Some((bytes, table)) = newest else { return Ok((this, Table::new())) };
-        let names = this.backend.names();
-        let written = names.write(&this.path(this.sequence), &bytes, true);
-        written.and_then(|()| names.sync_dir(dir)).map_err(Error::storage)?;
-        Ok((this, table))
     }
 
     fn write(&mut self, table: &Table) -> Result<()> {
