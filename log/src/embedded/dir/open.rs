@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use super::manifest::claim_topics;
 use crate::kafka::dir::open::LockedDir;
 use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
@@ -102,7 +103,7 @@ impl LogDir {
         config.omit_new_topics(&*dir.options.backend, path)?;
         let claimed =
             dir.shared.store.manifest.read(|manifest| Vec::from_iter(manifest.topics.keys().cloned()));
-        dir.claim_topics(&config, &claimed);
+        claim_topics(dir, &config, &claimed);
         drop(config);
 
         locked.begin()
