@@ -1,7 +1,6 @@
 //! Schedulers for background tasks.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -208,13 +207,20 @@ impl Scheduler for SharedScheduler {
 /// [`advance`](Self::advance), in order of due time.
 pub struct ManualScheduler {
     clock: Arc<ManualClock>,
-    queue: Mutex<(u64, BinaryHeap<Reverse<ScheduledTask>>)>,
+    queue: Mutex<Queue>,
+}
+
+#[derive(Default)]
+struct Queue {
+    submitted: u64,
+    /// The pending tasks, by due time and submission number.
+    tasks: BTreeMap<(i64, u64), Task>,
 }
 
 impl ManualScheduler {
     /// Creates a scheduler with no pending tasks.
     pub fn new(clock: Arc<ManualClock>) -> Arc<Self> {
-        Arc::new(ManualScheduler { clock, queue: Mutex::new((0, BinaryHeap::new())) })
+        Arc::new(ManualScheduler { clock, queue: Mutex::default() })
     }
 
     /// Advances the clock by `ms` and runs the tasks that become due.
@@ -223,25 +229,23 @@ impl ManualScheduler {
     pub fn advance(&self, ms: i64) {
         let until = self.clock.now_ms().saturating_add(ms);
         loop {
-            let due = {
-                let mut queue = self.queue.lock();
-                match queue.1.peek() {
-                    Some(Reverse(due)) if due.at <= until && due.at < i64::MAX => queue.1.pop(),
-                    _ => None,
-                }
-            };
-            let Some(Reverse(due)) = due else { break };
-            if due.at > self.clock.now_ms() {
-                self.clock.set(due.at);
+            let is_due = |at| at <= until && at < i64::MAX;
+            let mut queue = self.queue.lock();
+            let Some(due) = queue.tasks.first_entry().filter(|first| is_due(first.key().0)) else { break };
+            let ((at, _), task) = due.remove_entry();
+            drop(queue);
+
+            if at > self.clock.now_ms() {
+                self.clock.set(at);
             }
-            (due.task)();
+            task();
         }
         self.clock.set(until);
     }
 
     /// Returns the number of pending tasks.
     pub fn waiting(&self) -> usize {
-        self.queue.lock().1.len()
+        self.queue.lock().tasks.len()
     }
 }
 
@@ -253,42 +257,15 @@ impl Scheduler for ManualScheduler {
         let delay = i64::try_from(delay_ms).unwrap_or(i64::MAX);
         let at = self.clock.now_ms().saturating_add(delay);
         let mut queue = self.queue.lock();
-        queue.0 += 1;
-        let number = queue.0;
-        queue.1.push(Reverse(ScheduledTask { at, number, task }));
+        queue.submitted += 1;
+        let number = queue.submitted;
+        queue.tasks.insert((at, number), task);
     }
 }
 
 impl fmt::Debug for ManualScheduler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ManualScheduler").field("waiting", &self.waiting()).finish_non_exhaustive()
-    }
-}
-
-/// A queued task, ordered by due time and then by submission number.
-struct ScheduledTask {
-    at: i64,
-    number: u64,
-    task: Task,
-}
-
-impl PartialEq for ScheduledTask {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for ScheduledTask {}
-
-impl PartialOrd for ScheduledTask {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for ScheduledTask {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.number).cmp(&(other.at, other.number))
     }
 }
 
