@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use crate::runtime::scheduler::run_on_pool;
 use crate::sync::Mutex;
 
 /// The result of a call, or its panic, and the task that waits for it.
@@ -20,16 +21,14 @@ pub(crate) fn run_blocking<T: Send + 'static>(
     let slot = Arc::new(Mutex::new(Slot { result: None, waker: None }));
 
     let filled = Arc::clone(&slot);
-    let mut call = Some(call);
-    kseg_io_backends::spawn_blocking(move || {
-        let result = call.take().map(|call| catch_unwind(AssertUnwindSafe(call)));
+    run_on_pool(move || {
+        let result = catch_unwind(AssertUnwindSafe(call));
         let mut slot = filled.lock();
-        slot.result = result;
+        slot.result = Some(result);
         let waker = slot.waker.take();
         drop(slot);
 
         waker.into_iter().for_each(Waker::wake);
-        false
     });
 
     poll_fn(move |context| {

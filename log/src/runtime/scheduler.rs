@@ -55,7 +55,7 @@ pub trait Scheduler: fmt::Debug + Send + Sync {
     }
 }
 
-fn run_on_pool(task: Task) {
+pub(super) fn run_on_pool(task: impl FnOnce() + Send + 'static) {
     let mut task = Some(task);
     kseg_io_backends::spawn_blocking(move || {
         if let Some(task) = task.take() {
