@@ -172,52 +172,6 @@ pub(crate) const FUTURE_LIMIT_MS: i64 = 60 * 60 * 1000;
 /// The default and the largest value of `max.decompressed.message.bytes`. It is the size limit of a Java array.
 const RECORD_SIZE_MAX: i32 = i32::MAX - 8;
 
-impl Default for LogConfig {
-    fn default() -> LogConfig {
-        LogConfig {
-            segment_bytes: 1024 * 1024 * 1024,
-            internal_segment_bytes: None,
-            segment_ms: 7 * 24 * 60 * 60 * 1000,
-            segment_jitter_ms: 0,
-            segment_index_bytes: 10 * 1024 * 1024,
-            index_interval_bytes: 4096,
-            flush_messages: i64::MAX,
-            flush_ms: i64::MAX,
-            retention_bytes: LogConfig::UNSET,
-            retention_ms: LogConfig::UNSET,
-            cleanup_policy: CleanupPolicy::DELETE,
-            delete_retention_ms: 24 * 60 * 60 * 1000,
-            min_compaction_lag_ms: 0,
-            max_compaction_lag_ms: i64::MAX,
-            min_cleanable_dirty_ratio: 0.5,
-            file_delete_delay_ms: 60_000,
-            max_message_bytes: 1024 * 1024 + 12,
-            compression_type: CompressionType::Producer,
-            compression_gzip_level: -1,
-            compression_lz4_level: 9,
-            compression_zstd_level: 3,
-            preallocate: false,
-            message_timestamp_type: TimestampType::CreateTime,
-            message_timestamp_before_max_ms: i64::MAX,
-            message_timestamp_after_max_ms: FUTURE_LIMIT_MS,
-            min_insync_replicas: 1,
-            unclean_leader_election_enable: false,
-            remote_storage_enable: false,
-            local_retention_ms: -2,
-            local_retention_bytes: -2,
-            remote_log_copy_disable: false,
-            remote_log_delete_on_disable: false,
-            leader_replication_throttled_replicas: ThrottledReplicas::default(),
-            follower_replication_throttled_replicas: ThrottledReplicas::default(),
-            max_decompressed_message_bytes: RECORD_SIZE_MAX,
-            remote_copy_lag_ms: 0,
-            remote_copy_lag_bytes: -1,
-            errors_deadletterqueue_group_enable: false,
-            marks: KeyMarks::default(),
-        }
-    }
-}
-
 impl LogConfig {
     /// The value of `retention_ms` and `retention_bytes` until they are set. A saved limit then applies, or else none.
     ///
@@ -291,7 +245,12 @@ impl LogConfig {
 
     /// Parses and sets one key. The ranges are checked later, except that no text stands for [`UNSET`](Self::UNSET).
     fn set(&mut self, key: &str, value: &str) -> Result<(), ConfigError> {
-        self.parse_field(key, value)?;
+        if key == Self::STORE_MAX_BYTES {
+            return at_least(key, read::<i64>(key, value)?, -1);
+        }
+        if !self.parse_field(key, value)? {
+            return Err(Self::unknown(key, value));
+        }
         self.marks.named |= bit(key);
         self.marks.filled &= !bit(key);
 
@@ -313,42 +272,7 @@ impl LogConfig {
 
     /// Like [`validate`](Self::validate), but accepts `remote_storage_enable` if the topic is already `tiered`.
     pub(crate) fn validate_if_tiered(&self, tiered: bool) -> Result<(), ConfigError> {
-        at_least("segment.bytes", self.segment_bytes, 1024 * 1024)?;
-        at_least("segment.ms", self.segment_ms, 1)?;
-        at_least("segment.jitter.ms", self.segment_jitter_ms, 0)?;
-        at_least("segment.index.bytes", self.segment_index_bytes, 12)?;
-        at_least("index.interval.bytes", self.index_interval_bytes, 0)?;
-        at_least("flush.messages", self.flush_messages, 1)?;
-        at_least("flush.ms", self.flush_ms, 0)?;
-        if self.retention_ms != Self::UNSET {
-            at_least("retention.ms", self.retention_ms, -1)?;
-        }
-        at_least("delete.retention.ms", self.delete_retention_ms, 0)?;
-        at_least("min.compaction.lag.ms", self.min_compaction_lag_ms, 0)?;
-        at_least("max.compaction.lag.ms", self.max_compaction_lag_ms, 1)?;
-        if !(0.0..=1.0).contains(&self.min_cleanable_dirty_ratio) {
-            return Err(ConfigError::invalid(
-                "min.cleanable.dirty.ratio",
-                self.min_cleanable_dirty_ratio,
-                "a number from 0 to 1",
-            ));
-        }
-        at_least("file.delete.delay.ms", self.file_delete_delay_ms, 0)?;
-        at_least("max.message.bytes", self.max_message_bytes, 0)?;
-        if self.compression_gzip_level != -1 && !(1..=9).contains(&self.compression_gzip_level) {
-            let allowed = "-1, or a level from 1 to 9";
-            return Err(ConfigError::invalid("compression.gzip.level", self.compression_gzip_level, allowed));
-        }
-        between("compression.lz4.level", self.compression_lz4_level, 1, 17)?;
-        between("compression.zstd.level", self.compression_zstd_level, -131_072, 22)?;
-        at_least("message.timestamp.before.max.ms", self.message_timestamp_before_max_ms, 0)?;
-        at_least("message.timestamp.after.max.ms", self.message_timestamp_after_max_ms, 0)?;
-        at_least("min.insync.replicas", self.min_insync_replicas, 1)?;
-        at_least("local.retention.ms", self.local_retention_ms, -2)?;
-        at_least("local.retention.bytes", self.local_retention_bytes, -2)?;
-        between("max.decompressed.message.bytes", self.max_decompressed_message_bytes, 1, RECORD_SIZE_MAX)?;
-        at_least("remote.copy.lag.ms", self.remote_copy_lag_ms, -1)?;
-        at_least("remote.copy.lag.bytes", self.remote_copy_lag_bytes, -1)?;
+        self.check_ranges()?;
         if self.remote_storage_enable && !tiered {
             return Err(ConfigError::invalid(
                 "remote.storage.enable",
@@ -464,21 +388,65 @@ fn between(key: &str, value: i32, least: i32, most: i32) -> Result<(), ConfigErr
     }
 }
 
-/// Generates parsing and printing for all keys from one table.
-macro_rules! keys {
-    ($($key:literal => $field:ident,)*) => {
+fn unset_or_at_least(key: &str, value: i64, least: i64) -> Result<(), ConfigError> {
+    if value == LogConfig::UNSET { Ok(()) } else { at_least(key, value, least) }
+}
+
+fn fraction(key: &str, value: f64) -> Result<(), ConfigError> {
+    if (0.0..=1.0).contains(&value) {
+        Ok(())
+    } else {
+        Err(ConfigError::invalid(key, value, "a number from 0 to 1"))
+    }
+}
+
+fn gzip_level(key: &str, value: i32) -> Result<(), ConfigError> {
+    match value {
+        -1 | 1..=9 => Ok(()),
+        _ => Err(ConfigError::invalid(key, value, "-1, or a level from 1 to 9")),
+    }
+}
+
+/// Generates the defaults, parsing and range checks of `$config` from rows of the form `"key" => field = default, check(limits);`.
+macro_rules! key_table {
+    (
+        $config:ident { $($other:ident),* }
+        $($key:literal => $field:ident = $default:expr $(, $check:ident($($limit:expr),*))?;)*
+    ) => {
+        impl Default for $config {
+            fn default() -> $config {
+                $config { $($field: $default,)* $($other: Default::default(),)* }
+            }
+        }
+
+        impl $config {
+            /// Sets the field of `key`. Returns `false` if the table has no such key.
+            fn parse_field(&mut self, key: &str, value: &str) -> Result<bool, ConfigError> {
+                match key {
+                    $($key => self.$field = read(key, value)?,)*
+                    _ => return Ok(false),
+                }
+                Ok(true)
+            }
+
+            /// Fails for the first field that is out of range.
+            fn check_ranges(&self) -> Result<(), ConfigError> {
+                $($($check($key, self.$field $(, $limit)*)?;)?)*
+                Ok(())
+            }
+        }
+    };
+}
+use key_table;
+
+/// Works like [`key_table`] for topic keys, and also generates their printing and comparison.
+macro_rules! topic_keys {
+    ($($key:literal => $field:ident = $default:expr $(, $check:ident $limits:tt)?;)*) => {
+        key_table! { LogConfig { marks } $($key => $field = $default $(, $check $limits)?;)* }
+
         impl LogConfig {
             /// The names of all keys, in the order of Kafka's documentation.
             pub const KEYS: &'static [&'static str] = &[$($key),*];
-
-            fn parse_field(&mut self, key: &str, value: &str) -> Result<(), ConfigError> {
-                match key {
-                    $($key => self.$field = read(key, value)?,)*
-                    Self::STORE_MAX_BYTES => at_least(key, read::<i64>(key, value)?, -1)?,
-                    _ => return Err(Self::unknown(key, value)),
-                }
-                Ok(())
-            }
 
             fn print_into(&self, pairs: &mut Vec<(&'static str, String)>) {
                 $(if let Some(value) = self.$field.print() { pairs.push(($key, value)); })*
@@ -507,45 +475,45 @@ fn read<T: Value>(key: &str, value: &str) -> Result<T, ConfigError> {
     T::read(value).ok_or_else(|| ConfigError::invalid(key, value, T::SHAPE))
 }
 
-keys! {
-    "segment.bytes" => segment_bytes,
-    "internal.segment.bytes" => internal_segment_bytes,
-    "segment.ms" => segment_ms,
-    "segment.jitter.ms" => segment_jitter_ms,
-    "segment.index.bytes" => segment_index_bytes,
-    "index.interval.bytes" => index_interval_bytes,
-    "flush.messages" => flush_messages,
-    "flush.ms" => flush_ms,
-    "retention.bytes" => retention_bytes,
-    "retention.ms" => retention_ms,
-    "cleanup.policy" => cleanup_policy,
-    "delete.retention.ms" => delete_retention_ms,
-    "min.compaction.lag.ms" => min_compaction_lag_ms,
-    "max.compaction.lag.ms" => max_compaction_lag_ms,
-    "min.cleanable.dirty.ratio" => min_cleanable_dirty_ratio,
-    "file.delete.delay.ms" => file_delete_delay_ms,
-    "max.message.bytes" => max_message_bytes,
-    "compression.type" => compression_type,
-    "compression.gzip.level" => compression_gzip_level,
-    "compression.lz4.level" => compression_lz4_level,
-    "compression.zstd.level" => compression_zstd_level,
-    "preallocate" => preallocate,
-    "message.timestamp.type" => message_timestamp_type,
-    "message.timestamp.before.max.ms" => message_timestamp_before_max_ms,
-    "message.timestamp.after.max.ms" => message_timestamp_after_max_ms,
-    "min.insync.replicas" => min_insync_replicas,
-    "unclean.leader.election.enable" => unclean_leader_election_enable,
-    "remote.storage.enable" => remote_storage_enable,
-    "local.retention.ms" => local_retention_ms,
-    "local.retention.bytes" => local_retention_bytes,
-    "remote.log.copy.disable" => remote_log_copy_disable,
-    "remote.log.delete.on.disable" => remote_log_delete_on_disable,
-    "leader.replication.throttled.replicas" => leader_replication_throttled_replicas,
-    "follower.replication.throttled.replicas" => follower_replication_throttled_replicas,
-    "max.decompressed.message.bytes" => max_decompressed_message_bytes,
-    "remote.copy.lag.ms" => remote_copy_lag_ms,
-    "remote.copy.lag.bytes" => remote_copy_lag_bytes,
-    "errors.deadletterqueue.group.enable" => errors_deadletterqueue_group_enable,
+topic_keys! {
+    "segment.bytes" => segment_bytes = 1024 * 1024 * 1024, at_least(1024 * 1024);
+    "internal.segment.bytes" => internal_segment_bytes = None;
+    "segment.ms" => segment_ms = 7 * 24 * 60 * 60 * 1000, at_least(1);
+    "segment.jitter.ms" => segment_jitter_ms = 0, at_least(0);
+    "segment.index.bytes" => segment_index_bytes = 10 * 1024 * 1024, at_least(12);
+    "index.interval.bytes" => index_interval_bytes = 4096, at_least(0);
+    "flush.messages" => flush_messages = i64::MAX, at_least(1);
+    "flush.ms" => flush_ms = i64::MAX, at_least(0);
+    "retention.bytes" => retention_bytes = LogConfig::UNSET;
+    "retention.ms" => retention_ms = LogConfig::UNSET, unset_or_at_least(-1);
+    "cleanup.policy" => cleanup_policy = CleanupPolicy::DELETE;
+    "delete.retention.ms" => delete_retention_ms = 24 * 60 * 60 * 1000, at_least(0);
+    "min.compaction.lag.ms" => min_compaction_lag_ms = 0, at_least(0);
+    "max.compaction.lag.ms" => max_compaction_lag_ms = i64::MAX, at_least(1);
+    "min.cleanable.dirty.ratio" => min_cleanable_dirty_ratio = 0.5, fraction();
+    "file.delete.delay.ms" => file_delete_delay_ms = 60_000, at_least(0);
+    "max.message.bytes" => max_message_bytes = 1024 * 1024 + 12, at_least(0);
+    "compression.type" => compression_type = CompressionType::Producer;
+    "compression.gzip.level" => compression_gzip_level = -1, gzip_level();
+    "compression.lz4.level" => compression_lz4_level = 9, between(1, 17);
+    "compression.zstd.level" => compression_zstd_level = 3, between(-131_072, 22);
+    "preallocate" => preallocate = false;
+    "message.timestamp.type" => message_timestamp_type = TimestampType::CreateTime;
+    "message.timestamp.before.max.ms" => message_timestamp_before_max_ms = i64::MAX, at_least(0);
+    "message.timestamp.after.max.ms" => message_timestamp_after_max_ms = FUTURE_LIMIT_MS, at_least(0);
+    "min.insync.replicas" => min_insync_replicas = 1, at_least(1);
+    "unclean.leader.election.enable" => unclean_leader_election_enable = false;
+    "remote.storage.enable" => remote_storage_enable = false;
+    "local.retention.ms" => local_retention_ms = -2, at_least(-2);
+    "local.retention.bytes" => local_retention_bytes = -2, at_least(-2);
+    "remote.log.copy.disable" => remote_log_copy_disable = false;
+    "remote.log.delete.on.disable" => remote_log_delete_on_disable = false;
+    "leader.replication.throttled.replicas" => leader_replication_throttled_replicas = Default::default();
+    "follower.replication.throttled.replicas" => follower_replication_throttled_replicas = Default::default();
+    "max.decompressed.message.bytes" => max_decompressed_message_bytes = RECORD_SIZE_MAX, between(1, RECORD_SIZE_MAX);
+    "remote.copy.lag.ms" => remote_copy_lag_ms = 0, at_least(-1);
+    "remote.copy.lag.bytes" => remote_copy_lag_bytes = -1, at_least(-1);
+    "errors.deadletterqueue.group.enable" => errors_deadletterqueue_group_enable = false;
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::resolved::Settings;
-use super::{ConfigError, LogConfig, at_least, read};
+use super::{ConfigError, LogConfig, at_least, key_table, read};
 use crate::extensible::Extensible;
 
 /// The configuration of a data directory, using Kafka's broker keys.
@@ -49,25 +49,20 @@ pub struct BrokerConfig {
     pub extensible: Extensible,
 }
 
-impl Default for BrokerConfig {
-    fn default() -> BrokerConfig {
-        BrokerConfig {
-            topic_defaults: LogConfig::default(),
-            num_recovery_threads_per_data_dir: 2,
-            log_retention_check_interval_ms: 300_000,
-            log_flush_scheduler_interval_ms: i64::MAX,
-            log_flush_offset_checkpoint_interval_ms: 60_000,
-            log_flush_start_offset_checkpoint_interval_ms: 60_000,
-            log_initial_task_delay_ms: 30_000,
-            replica_high_watermark_checkpoint_interval_ms: 5_000,
-            background_threads: 10,
-            producer_id_expiration_ms: 86_400_000,
-            producer_id_expiration_check_interval_ms: 600_000,
-            transaction_max_timeout_ms: 900_000,
-            transaction_partition_verification_enable: true,
-            extensible: Extensible::default(),
-        }
-    }
+key_table! {
+    BrokerConfig { topic_defaults, extensible }
+    "num.recovery.threads.per.data.dir" => num_recovery_threads_per_data_dir = 2, at_least(1);
+    "log.retention.check.interval.ms" => log_retention_check_interval_ms = 300_000, at_least(1);
+    "log.flush.scheduler.interval.ms" => log_flush_scheduler_interval_ms = i64::MAX;
+    "log.flush.offset.checkpoint.interval.ms" => log_flush_offset_checkpoint_interval_ms = 60_000, at_least(0);
+    "log.flush.start.offset.checkpoint.interval.ms" => log_flush_start_offset_checkpoint_interval_ms = 60_000, at_least(0);
+    "log.initial.task.delay.ms" => log_initial_task_delay_ms = 30_000, at_least(0);
+    "replica.high.watermark.checkpoint.interval.ms" => replica_high_watermark_checkpoint_interval_ms = 5_000;
+    "background.threads" => background_threads = 10, at_least(1);
+    "producer.id.expiration.ms" => producer_id_expiration_ms = 86_400_000, at_least(1);
+    "producer.id.expiration.check.interval.ms" => producer_id_expiration_check_interval_ms = 600_000, at_least(1);
+    "transaction.max.timeout.ms" => transaction_max_timeout_ms = 900_000, at_least(1);
+    "transaction.partition.verification.enable" => transaction_partition_verification_enable = true;
 }
 
 /// Topic keys and their broker synonyms in order of precedence, each with the factor that converts it to the
@@ -135,7 +130,7 @@ impl BrokerConfig {
         let mut config = BrokerConfig::default();
         let mut given: Vec<(&str, &str)> = Vec::new();
         for (key, value) in pairs {
-            let own = config.set(key, value)?;
+            let own = config.parse_field(key, value)?;
             if !own && !Self::is_synonym(key) {
                 return Err(ConfigError::UnknownKey {
                     key: key.to_owned(),
@@ -157,7 +152,7 @@ impl BrokerConfig {
                 names.push((*topic_key, name));
             }
         }
-        config.validate_own()?;
+        config.check_ranges()?;
         config.topic_defaults.validate().map_err(|error| {
             let name = names.iter().find(|(topic_key, _)| *topic_key == error.key()).map(|(_, name)| *name);
             match name {
@@ -173,7 +168,7 @@ impl BrokerConfig {
     /// # Errors
     /// Returns an error for the first invalid key. Topic defaults are reported under their topic-level names.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        self.validate_own()?;
+        self.check_ranges()?;
         self.topic_defaults.validate()
     }
 
@@ -207,58 +202,6 @@ impl BrokerConfig {
         }
         errors.extend(Self::from_pairs(valid).err());
         errors
-    }
-
-    fn validate_own(&self) -> Result<(), ConfigError> {
-        at_least("num.recovery.threads.per.data.dir", self.num_recovery_threads_per_data_dir, 1)?;
-        at_least("log.retention.check.interval.ms", self.log_retention_check_interval_ms, 1)?;
-        at_least("log.flush.offset.checkpoint.interval.ms", self.log_flush_offset_checkpoint_interval_ms, 0)?;
-        at_least(
-            "log.flush.start.offset.checkpoint.interval.ms",
-            self.log_flush_start_offset_checkpoint_interval_ms,
-            0,
-        )?;
-        at_least("log.initial.task.delay.ms", self.log_initial_task_delay_ms, 0)?;
-        at_least("background.threads", self.background_threads, 1)?;
-        at_least("producer.id.expiration.ms", self.producer_id_expiration_ms, 1)?;
-        at_least(
-            "producer.id.expiration.check.interval.ms",
-            self.producer_id_expiration_check_interval_ms,
-            1,
-        )?;
-        at_least("transaction.max.timeout.ms", self.transaction_max_timeout_ms, 1)
-    }
-
-    /// Sets a directory-level key. Returns false for any other key.
-    fn set(&mut self, key: &str, value: &str) -> Result<bool, ConfigError> {
-        match key {
-            "num.recovery.threads.per.data.dir" => {
-                self.num_recovery_threads_per_data_dir = read(key, value)?;
-            }
-            "log.retention.check.interval.ms" => self.log_retention_check_interval_ms = read(key, value)?,
-            "log.flush.scheduler.interval.ms" => self.log_flush_scheduler_interval_ms = read(key, value)?,
-            "log.flush.offset.checkpoint.interval.ms" => {
-                self.log_flush_offset_checkpoint_interval_ms = read(key, value)?;
-            }
-            "log.flush.start.offset.checkpoint.interval.ms" => {
-                self.log_flush_start_offset_checkpoint_interval_ms = read(key, value)?;
-            }
-            "log.initial.task.delay.ms" => self.log_initial_task_delay_ms = read(key, value)?,
-            "replica.high.watermark.checkpoint.interval.ms" => {
-                self.replica_high_watermark_checkpoint_interval_ms = read(key, value)?;
-            }
-            "background.threads" => self.background_threads = read(key, value)?,
-            "producer.id.expiration.ms" => self.producer_id_expiration_ms = read(key, value)?,
-            "producer.id.expiration.check.interval.ms" => {
-                self.producer_id_expiration_check_interval_ms = read(key, value)?;
-            }
-            "transaction.max.timeout.ms" => self.transaction_max_timeout_ms = read(key, value)?,
-            "transaction.partition.verification.enable" => {
-                self.transaction_partition_verification_enable = read(key, value)?;
-            }
-            _ => return Ok(false),
-        }
-        Ok(true)
     }
 
     fn set_topic_default(
