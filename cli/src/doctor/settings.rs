@@ -2,9 +2,10 @@
 //!
 //! Source: Kafka `KafkaConfig.validateValues`, `KRaftConfigs`, `QuorumConfig`, `LogManager.createAndValidateLogDirs`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use kseg_log::config::BrokerConfig;
+use kseg_log::config::{BrokerConfig, ConfigError};
 
 use super::report::{KAFKA, Kind, Report, Severity};
 use crate::node::{Node, is_same};
@@ -55,6 +56,41 @@ pub(super) fn check(node: &Node, path: &Path, report: &mut Report) -> bool {
     is_invalid
 }
 
+/// Returns the storage settings that stop Kafka from starting. Settings of other parts of a broker are ignored.
+fn invalid_storage_settings(properties: &BTreeMap<String, String>) -> Vec<ConfigError> {
+    let has = |key: &str| properties.contains_key(key);
+    let mut errors = Vec::new();
+    let mut valid = Vec::new();
+
+    for (key, value) in properties {
+        let (key, value) = (key.as_str(), value.trim_matches(|c| c <= ' '));
+        let wrong_type = |bits: u32| ConfigError::InvalidValue {
+            key: key.to_owned(),
+            value: value.to_owned(),
+            allowed: format!("a {bits}-bit integer"),
+        };
+
+        // Kafka checks the type of every synonym, but some ranges only for the one that applies.
+        let result = match key {
+            "log.retention.minutes" | "log.retention.hours" if value.trim().parse::<i32>().is_err() => {
+                Err(wrong_type(32))
+            }
+            "log.retention.minutes" if has("log.retention.ms") => Ok(()),
+            "log.retention.hours" if has("log.retention.ms") || has("log.retention.minutes") => Ok(()),
+            "log.flush.scheduler.interval.ms" if has("log.flush.interval.ms") => {
+                value.trim().parse::<i64>().map(drop).map_err(|_| wrong_type(64))
+            }
+            // Kafka starts with these sizes, although it cannot roll a segment.
+            "log.index.size.max.bytes" if matches!(value.parse(), Ok(4..12)) => Ok(()),
+            _ => BrokerConfig::from_pairs([(key, value)]).map(|_| valid.push((key, value))),
+        };
+        errors.extend(result.err().filter(|error| !matches!(error, ConfigError::UnknownKey { .. })));
+    }
+
+    errors.extend(BrokerConfig::from_pairs(valid).err());
+    errors
+}
+
 struct Check<'a> {
     node: &'a Node,
     /// Whether missing keys are mistakes. The other commands need only a few keys, so users may pass an excerpt.
@@ -103,7 +139,7 @@ impl<'a> Check<'a> {
         }
         let mut properties = self.node.properties.clone();
         properties.retain(|key, _| self.get(key).is_some());
-        for error in BrokerConfig::check_properties(&properties) {
+        for error in invalid_storage_settings(&properties) {
             self.add(error.to_string(), self.correction(error.key()));
         }
     }

@@ -1,7 +1,5 @@
 //! Broker-level configuration: data directory settings and topic defaults.
 
-use std::collections::BTreeMap;
-
 use super::resolved::Settings;
 use super::{ConfigError, LogConfig, at_least, key_table, read};
 use crate::extensible::Extensible;
@@ -170,38 +168,6 @@ impl BrokerConfig {
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.check_ranges()?;
         self.topic_defaults.validate()
-    }
-
-    /// Returns the storage settings in a `server.properties` file that stop Kafka from starting.
-    ///
-    /// Settings of other parts of a broker are ignored.
-    #[doc(hidden)]
-    pub fn check_properties(properties: &BTreeMap<String, String>) -> Vec<ConfigError> {
-        let is_overridden = |key: &str| {
-            SYNONYMS.iter().any(|(_, names)| {
-                let mut given = names.iter().filter(|(name, _)| properties.contains_key(*name));
-                given.next().is_some() && given.any(|(name, _)| *name == key)
-            })
-        };
-        let (mut errors, mut valid) = (Vec::new(), Vec::new());
-        for (key, value) in properties {
-            let (key, value) = (key.as_str(), value.trim_matches(|c| c <= ' '));
-            let mut alone = || Self::from_pairs([(key, value)]).map(|_| valid.push((key, value)));
-            // Kafka checks the type of every synonym, but some ranges only for the one that applies.
-            let result = match key {
-                "log.retention.minutes" | "log.retention.hours" => match read::<i32>(key, value) {
-                    Ok(_) if !is_overridden(key) => alone(),
-                    typed => typed.map(drop),
-                },
-                "log.flush.scheduler.interval.ms" if is_overridden(key) => read::<i64>(key, value).map(drop),
-                // Kafka starts with these sizes, although it cannot roll a segment.
-                "log.index.size.max.bytes" if matches!(value.parse(), Ok(4..12)) => Ok(()),
-                _ => alone(),
-            };
-            errors.extend(result.err().filter(|error| !matches!(error, ConfigError::UnknownKey { .. })));
-        }
-        errors.extend(Self::from_pairs(valid).err());
-        errors
     }
 
     fn set_topic_default(
