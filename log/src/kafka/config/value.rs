@@ -16,35 +16,24 @@ pub(crate) trait Value: Sized {
     fn print(&self) -> Option<String>;
 }
 
-impl Value for i32 {
-    const SHAPE: &'static str = "a 32-bit integer";
-    fn read(text: &str) -> Option<Self> {
-        text.trim().parse().ok()
-    }
-    fn print(&self) -> Option<String> {
-        Some(self.to_string())
-    }
+macro_rules! number {
+    ($number:ty, $shape:literal) => {
+        impl Value for $number {
+            const SHAPE: &'static str = $shape;
+            fn read(text: &str) -> Option<Self> {
+                text.trim().parse().ok()
+            }
+            fn print(&self) -> Option<String> {
+                // Like Java, this keeps the fraction of 1.0.
+                Some(format!("{self:?}"))
+            }
+        }
+    };
 }
 
-impl Value for i64 {
-    const SHAPE: &'static str = "a 64-bit integer";
-    fn read(text: &str) -> Option<Self> {
-        text.trim().parse().ok()
-    }
-    fn print(&self) -> Option<String> {
-        Some(self.to_string())
-    }
-}
-
-impl Value for f64 {
-    const SHAPE: &'static str = "a number";
-    fn read(text: &str) -> Option<Self> {
-        text.trim().parse().ok()
-    }
-    fn print(&self) -> Option<String> {
-        Some(format!("{self:?}"))
-    }
-}
+number!(i32, "a 32-bit integer");
+number!(i64, "a 64-bit integer");
+number!(f64, "a number");
 
 impl Value for bool {
     const SHAPE: &'static str = "true or false";
