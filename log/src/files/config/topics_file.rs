@@ -225,14 +225,6 @@ impl Topics {
             && matches!(Topics::read(backend, root, &TopicLines::default()), Err(Error::Topics { .. })))
     }
 
-    /// Works like [`read`](Self::read), but treats malformed files as empty.
-    pub(crate) fn read_or_empty(backend: &dyn Backend, dir: &Path, lines: &TopicLines) -> Result<Topics> {
-        match Topics::read(backend, dir, lines) {
-            Err(Error::Topics { .. }) => Ok(Topics::default()),
-            topics => topics,
-        }
-    }
-
     /// Parses the contents of both files in `dir`, either of which may be missing, and applies the journal's `lines`.
     pub(crate) fn parse_with_saved(
         file: Option<&[u8]>,

@@ -12,7 +12,7 @@ use kseg_io_backends::Backend;
 
 use super::has_broker_files;
 use crate::embedded::hooks;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::files::config::topics_file::Topics;
 
 const PARTITION_METADATA_SIZE_MAX: u64 = 64 * 1024;
@@ -50,7 +50,10 @@ pub fn new_topics(
         return Ok(new);
     }
 
-    let topics = Topics::read_or_empty(backend, root, &hooks::read_topic_lines(backend, root)?)?;
+    let topics = match Topics::read(backend, root, &hooks::read_topic_lines(backend, root)?) {
+        Err(Error::Topics { .. }) => Topics::default(),
+        topics => topics?,
+    };
     for (partition, id) in unlisted {
         let folder = root.join(partition.to_string());
         let is_foreign = !topics.0.contains_key(&partition.topic)

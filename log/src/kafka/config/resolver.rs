@@ -30,7 +30,7 @@ use crate::files::config::topics_file::{TOPICS, Topic, Topics};
 use crate::kafka::topic_name::{
     CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name, standalone_partition,
 };
-use crate::own_files::{STATE, TOPIC_CHANGES};
+use crate::own_files::{STATE, TOPIC_CHANGES, parent_of};
 
 /// The topic configuration of a data directory, merged from the sources listed in [`ConfigOrigin`].
 ///
@@ -103,7 +103,16 @@ impl ConfigResolver {
     /// node. [`Error::Config`](crate::Error::Config) for an invalid override. [`Error::Topics`](crate::Error::Topics) for
     /// a malformed `kseg-topics.json` or `kseg-config.json`. [`Error::Io`](crate::Error::Io).
     pub fn read(backend: &dyn Backend, dir: &Path, sources: &ConfigSources) -> Result<Self> {
-        let mut resolver = Self::with_defaults(backend, dir, sources, &LogConfig::default())?;
+        let names = backend.names();
+        // A writer replaces the file before it removes the log, so this order misses no change.
+        let lines = &hooks::read_topic_lines(backend, dir)?;
+        let changes = file_limits::TOPICS.read(names, &dir.join(TOPIC_CHANGES))?;
+        let topics = file_limits::TOPICS.read(names, &dir.join(TOPICS))?;
+        let has_broker_files = has_broker_files(backend, dir)?;
+
+        let (changes, topics) = (changes.as_deref(), topics.as_deref());
+        let files = ConfigFiles { lines, changes, topics, has_broker_files, entries: None };
+        let mut resolver = Self::of_files(backend, dir, &files, sources, &LogConfig::default(), |_| None)?;
         resolver.omit_new_topics(backend, dir)?;
         Ok(resolver)
     }
@@ -123,25 +132,7 @@ impl ConfigResolver {
         Ok(())
     }
 
-    pub(crate) fn with_defaults(
-        backend: &dyn Backend,
-        dir: &Path,
-        sources: &ConfigSources,
-        defaults: &LogConfig,
-    ) -> Result<Self> {
-        let names = backend.names();
-        // A writer replaces the file before it removes the log, so this order misses no change.
-        let lines = &hooks::read_topic_lines(backend, dir)?;
-        let changes = file_limits::TOPICS.read(names, &dir.join(TOPIC_CHANGES))?;
-        let topics = file_limits::TOPICS.read(names, &dir.join(TOPICS))?;
-        let has_broker_files = has_broker_files(backend, dir)?;
-
-        let (changes, topics) = (changes.as_deref(), topics.as_deref());
-        let files = ConfigFiles { lines, changes, topics, has_broker_files, entries: None };
-        Self::of_files(backend, dir, &files, sources, defaults, |_| None)
-    }
-
-    /// Works like [`with_defaults`](Self::with_defaults) with `files`. Does not read a folder's id if `known_id` returns it.
+    /// Reads the configuration of a directory that has these `files`. Does not read a folder's id if `known_id` returns it.
     pub(crate) fn of_files(
         backend: &dyn Backend,
         dir: &Path,
@@ -269,7 +260,7 @@ impl ConfigResolver {
         folder: &Path,
         partition: &TopicPartition,
     ) -> Result<bool> {
-        let dir = data_dir(folder);
+        let dir = parent_of(folder);
         if !has_broker_files(backend, dir)? {
             return Ok(false);
         }
@@ -293,7 +284,7 @@ impl ConfigResolver {
         partition: &TopicPartition,
         config: &LogConfig,
     ) -> Result<SingleLog> {
-        let dir = data_dir(folder);
+        let dir = parent_of(folder);
         let is_brokers = root.is_some() && has_broker_files(backend, dir)?;
         let settings = if is_brokers { None } else { Some(FolderSettings::load(backend, folder, config)?) };
         let own = settings.as_ref().map(FolderSettings::current).cloned().unwrap_or_default();
@@ -731,7 +722,7 @@ impl ConfigResolver {
 
     pub(crate) fn save_partition(&mut self, partition: &TopicPartition, config: Option<&LogConfig>) {
         let entry = config.map(|config| Entry::for_partition(config, self.partition_state(partition)));
-        self.set_partition_entry(partition, entry);
+        self.undo_saved.set_partition(&mut self.saved, &partition.to_string(), entry);
     }
 
     /// Returns the saved entries that follow a partition to another directory.
@@ -753,14 +744,11 @@ impl ConfigResolver {
 
     /// Takes over the settings of a partition that moves here from the directory of `source`.
     pub(crate) fn save_moved_partition(&mut self, partition: &TopicPartition, source: &SavedConfig) {
-        self.set_partition_entry(partition, source.partitions.get(&partition.to_string()).cloned());
+        let folder = partition.to_string();
+        self.undo_saved.set_partition(&mut self.saved, &folder, source.partitions.get(&folder).cloned());
         if let Some(id) = source.replicated_topics.get(&partition.topic) {
             self.undo_saved.set_replicated_topic(&mut self.saved, &partition.topic, Some(id.clone()));
         }
-    }
-
-    fn set_partition_entry(&mut self, partition: &TopicPartition, entry: Option<Entry>) {
-        self.undo_saved.set_partition(&mut self.saved, &partition.to_string(), entry);
     }
 
     pub(crate) fn save_new_topic(&mut self, name: &str, topic: &Topic) {
@@ -820,10 +808,6 @@ impl ConfigResolver {
         self.undo_saved.set_replicated_topic(&mut self.saved, name, None);
         self.undo_saved.set_broker_topic(&mut self.saved, name, None);
     }
-}
-
-fn data_dir(folder: &Path) -> &Path {
-    folder.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 fn add_missing<T: Clone>(to: &mut BTreeMap<String, T>, from: &BTreeMap<String, T>) {
