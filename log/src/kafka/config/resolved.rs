@@ -80,16 +80,12 @@ pub(super) static BROKER_DEFAULTS: std::sync::LazyLock<Settings> = std::sync::La
     settings
 });
 
-/// The settings from one source.
-pub(super) struct Layer<'a> {
-    pub(super) settings: &'a Settings,
-    /// `None` if a source that could override these settings is unavailable.
-    pub(super) origin: Option<ConfigOrigin>,
-}
+/// The settings from one source if it has any, their origin, and whether every source that could override them is available.
+type Layer<'a> = (Option<&'a Settings>, ConfigOrigin, bool);
 
 impl ResolvedConfig {
     /// Merges `layers`, which are in ascending order of precedence.
-    pub(super) fn merge(layers: &[Layer<'_>]) -> Self {
+    pub(super) fn merge<'a>(layers: &[Layer<'a>]) -> Self {
         let mut resolved = ResolvedConfig {
             known: BTreeMap::new(),
             effective: LogConfig::default().without_unset(),
@@ -98,8 +94,9 @@ impl ResolvedConfig {
             withheld: None,
         };
         for &key in LogConfig::KEYS {
-            let found = layers.iter().rev().find_map(|layer| Some((layer.settings.get(key)?, layer.origin)));
-            let Some((value, origin)) = found else { continue };
+            let in_layer =
+                |&(settings, origin, is_known): &Layer<'a>| Some((settings?.get(key)?, origin, is_known));
+            let Some((value, origin, is_known)) = layers.iter().rev().find_map(in_layer) else { continue };
             // Most keys have the value that `effective` starts with, and need no parsing.
             let changes_value = DEFAULTS.get(key) != Some(value);
             // A broker may accept values that this crate does not.
@@ -117,7 +114,7 @@ impl ResolvedConfig {
                     }
                 }
             }
-            if let Some(origin) = origin {
+            if is_known {
                 resolved.known.insert(key, (value.clone(), origin));
             }
         }

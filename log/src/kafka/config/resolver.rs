@@ -13,7 +13,7 @@ use kseg_io_backends::{Backend, Kind};
 
 use super::folder_ids::{FolderIds, IdOwners};
 use super::folders::{folder_id, new_topics};
-use super::resolved::{BROKER_DEFAULTS, DEFAULTS, Layer, POLICY, Settings, TIERED, pairs};
+use super::resolved::{BROKER_DEFAULTS, DEFAULTS, POLICY, Settings, TIERED, pairs};
 use super::sources::{BrokerSources, has_broker_files};
 use super::tiering::{Evidence, log_starts};
 use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig};
@@ -417,7 +417,7 @@ impl ConfigResolver {
             let local_topic = local.then(|| self.resolve(topic, None, folder, None));
             entry.partition_settings(local_topic.as_ref().map(ResolvedConfig::effective), broker)
         });
-        let sources = [
+        let layers = [
             (Some(built_in), ConfigOrigin::Default, local || (defaults_known && server.is_some())),
             (server, ConfigOrigin::ServerProperties, defaults_known),
             (local.then_some(&self.saved.defaults), ConfigOrigin::Directory, true),
@@ -429,12 +429,6 @@ impl ConfigResolver {
             (partition.as_ref(), ConfigOrigin::Partition, true),
             (Some(&self.overrides), ConfigOrigin::Override, true),
         ];
-        let layers: Vec<_> = sources
-            .into_iter()
-            .filter_map(|(settings, origin, known)| {
-                Some(Layer { settings: settings?, origin: known.then_some(origin) })
-            })
-            .collect();
         let mut resolved = ResolvedConfig::merge(&layers);
         if let Some(cause) = cluster_topic.and_then(|config| self.unknown_rule(topic, config)) {
             resolved.withhold_cleanup(cause);
