@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::saved::{Entry, SavedConfig, check_entry};
+use super::set_entry;
 
 /// The values of some entries of one table. `None` stands for an absent entry.
 type Values<T> = BTreeMap<String, Option<T>>;
@@ -91,13 +92,6 @@ impl SavedChange {
     }
 }
 
-fn set<T>(table: &mut BTreeMap<String, T>, name: String, value: Option<T>) -> Option<T> {
-    match value {
-        Some(value) => table.insert(name, value),
-        None => table.remove(&name),
-    }
-}
-
 fn replace<T: PartialEq>(
     table: &mut BTreeMap<String, T>,
     undo: &mut Values<T>,
@@ -105,14 +99,14 @@ fn replace<T: PartialEq>(
     value: Option<T>,
 ) {
     if table.get(name) != value.as_ref() {
-        let previous = set(table, name.to_owned(), value);
+        let previous = set_entry(table, name.to_owned(), value);
         undo.entry(name.to_owned()).or_insert(previous);
     }
 }
 
 fn apply<T>(table: &mut BTreeMap<String, T>, values: Values<T>) {
     for (name, value) in values {
-        set(table, name, value);
+        set_entry(table, name, value);
     }
 }
 

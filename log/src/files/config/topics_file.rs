@@ -289,14 +289,6 @@ impl Topics {
         Ok(text)
     }
 
-    /// Sets or removes an entry, and returns the previous one.
-    pub(crate) fn set(&mut self, name: String, topic: Option<Topic>) -> Option<Topic> {
-        match topic {
-            Some(topic) => self.0.insert(name, topic),
-            None => self.0.remove(&name),
-        }
-    }
-
     /// Checks that `name` is valid and collides with neither a registered topic nor one in `others`.
     pub(crate) fn check_new<'a>(&'a self, name: &str, others: impl Iterator<Item = &'a str>) -> Result<()> {
         check_topic_name(name).map_err(|source| Error::TopicName { topic: name.to_owned(), source })?;

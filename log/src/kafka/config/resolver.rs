@@ -24,6 +24,7 @@ use crate::files::config::folder_settings;
 use crate::files::config::folder_settings::FolderSettings;
 use crate::files::config::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig};
 use crate::files::config::saved_change::SavedChange;
+use crate::files::config::set_entry;
 use crate::files::config::topic_changes::{ChangeLog, REWRITE_MAX};
 use crate::files::config::topic_lines::TopicLines;
 use crate::files::config::topics_file::{TOPICS, Topic, Topics};
@@ -659,7 +660,7 @@ impl ConfigResolver {
         if let Some(topic) = &topic {
             self.listed_ids.insert(topic.id, name);
         }
-        self.topics.set(name.to_owned(), topic)
+        set_entry(&mut self.topics.0, name.to_owned(), topic)
     }
 
     /// Adds what another data directory of the same node knows.

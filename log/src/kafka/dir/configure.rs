@@ -10,6 +10,7 @@ use super::{DirInner, LogDir};
 use crate::embedded::hooks;
 use crate::error::Result;
 use crate::files::config::saved::{CONFIG_FILE, SavedConfig};
+use crate::files::config::set_entry;
 use crate::kafka::config::{ConfigResolver, LogConfig, ResolvedConfig, pairs};
 use crate::kafka::partition::Log;
 
@@ -131,7 +132,7 @@ impl DirInner {
             // The logged entries would override the new file.
             let mut topics = config.topics.clone();
             for (name, topic) in config.undo.iter().rev() {
-                topics.set(name.clone(), topic.clone());
+                set_entry(&mut topics.0, name.clone(), topic.clone());
             }
             self.track_health(config.change_log.rewrite(backend, &self.path, &topics, &on_disk))?;
         }

@@ -9,6 +9,7 @@ use kseg_format::{NewerFormat, Uuid};
 use super::files::Cause;
 use super::node::NodeState;
 use super::registry::{Registry, unknown_value};
+use crate::files::config::set_entry;
 
 type Config = BTreeMap<String, String>;
 
@@ -165,10 +166,10 @@ impl ImageBuilder {
                 }
             }
             MetadataRecord::TopicConfig { topic, key, value } => {
-                update(image.topic_configs.entry(topic).or_default(), key, value);
+                set_entry(image.topic_configs.entry(topic).or_default(), key, value);
             }
             MetadataRecord::BrokerConfig { broker, key, value } => {
-                update(image.broker_configs.entry(broker).or_default(), key, value);
+                set_entry(image.broker_configs.entry(broker).or_default(), key, value);
             }
             MetadataRecord::BeginTransaction if self.rollback.is_some() => {
                 return Err("nested metadata transaction".to_owned());
@@ -192,11 +193,4 @@ impl ImageBuilder {
         image.broker_configs.retain(|_, config| !config.is_empty());
         image
     }
-}
-
-fn update(config: &mut Config, key: String, value: Option<String>) {
-    match value {
-        Some(value) => config.insert(key, value),
-        None => config.remove(&key),
-    };
 }
