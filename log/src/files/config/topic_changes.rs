@@ -22,7 +22,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use bytes::Bytes;
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, Verdict, write_all};
 use serde::Deserialize;
 
@@ -334,7 +333,7 @@ impl ChangeLog {
             Err(_) if self.in_doubt => return self.rewrite(backend, dir, topics, saved),
             appended => appended?,
         }
-        self.merge_if_long(backend, dir, topics, saved)
+        if self.is_long() { self.rewrite_if_space(backend, dir, topics, saved) } else { Ok(()) }
     }
 
     /// Durably and atomically logs the entry of the topic `name`, if any, and a `change` that has led to `saved`.
@@ -359,20 +358,10 @@ impl ChangeLog {
         self.append(backend, dir, topics, name, change)
     }
 
-    /// Merges the log once it is as long as the files that a merge writes.
-    pub(crate) fn merge_if_long(
-        &mut self,
-        backend: &dyn Backend,
-        dir: &Path,
-        topics: &Topics,
-        saved: &SavedConfig,
-    ) -> Result<()> {
-        let is_long = self.lines.max(self.saved_entries) >= self.listed + self.saved_listed;
-        if is_long || self.len >= file_limits::TOPICS.size_max() / 2 {
-            self.merge(backend, dir, topics, saved)
-        } else {
-            Ok(())
-        }
+    /// Returns whether the log is as long as the files that a merge writes.
+    pub(crate) fn is_long(&self) -> bool {
+        self.lines.max(self.saved_entries) >= self.listed + self.saved_listed
+            || self.len >= file_limits::TOPICS.size_max() / 2
     }
 
     /// Durably saves `topics` to `kseg-topics.json` alone. `saved` replaces the logged changes to `kseg-config.json`, if any.
@@ -411,19 +400,9 @@ impl ChangeLog {
         Ok(())
     }
 
-    /// Moves the changes to `kseg-topics.json` and `kseg-config.json`. On a full disk they stay in the log.
-    pub(crate) fn merge(
-        &mut self,
-        backend: &dyn Backend,
-        dir: &Path,
-        topics: &Topics,
-        saved: &SavedConfig,
-    ) -> Result<()> {
-        if self.exists || self.is_journalled() {
-            self.rewrite_if_space(backend, dir, topics, saved)
-        } else {
-            Ok(())
-        }
+    /// Returns whether a rewrite has changes to move to `kseg-topics.json` and `kseg-config.json`.
+    pub(crate) fn needs_merge(&self) -> bool {
+        self.exists || self.is_journalled()
     }
 
     fn append(
@@ -437,14 +416,8 @@ impl ChangeLog {
         let saved_entries = change.len();
         let entry = name.and_then(|name| topics.0.get(name)).map(Entry::of);
         let json = Line(name.map(str::to_owned), entry, change, self.manifest_sequence).to_json();
+        let line = line(&json);
 
-        self.append_lines(backend, dir, line(&json))?;
-        self.lines += 1;
-        self.saved_entries += saved_entries;
-        Ok(())
-    }
-
-    fn append_lines(&mut self, backend: &dyn Backend, dir: &Path, line: Bytes) -> Result<()> {
         let path = dir.join(TOPIC_CHANGES);
         let end = self.len + line.len() as u64;
         file_limits::TOPICS.check(&path, end)?;
@@ -477,7 +450,10 @@ impl ChangeLog {
             drop(remove_torn_line());
         }
         synced.map_err(|error| error.with_verdict(Verdict::Damaged))?;
+
         self.len = end;
+        self.lines += 1;
+        self.saved_entries += saved_entries;
         Ok(())
     }
 }

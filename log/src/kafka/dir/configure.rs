@@ -103,24 +103,20 @@ impl DirInner {
             return Ok(false);
         }
 
-        change_log.admit_saved(&self.path, saved, undo_saved.differences_in(saved))?;
+        let change = undo_saved.differences_in(saved);
+        change_log.admit_saved(&self.path, saved, change.clone())?;
 
         let name = undo.first().map(|(name, _)| name.as_str());
-        match change_log.append_saved(
-            backend,
-            &self.path,
-            topics,
-            saved,
-            name,
-            undo_saved.differences_in(saved),
-        ) {
+        match change_log.append_saved(backend, &self.path, topics, saved, name, change) {
             Err(_) if change_log.in_doubt => return Ok(false),
             appended => self.track_health(appended)?,
         }
 
         // The change is durable, and the next one tries the merge again.
-        let merged = self.track_health(change_log.merge_if_long(backend, &self.path, topics, saved));
-        self.background_errors.note("merge-topic-changes", merged);
+        if change_log.is_long() {
+            let merged = self.track_health(change_log.rewrite_if_space(backend, &self.path, topics, saved));
+            self.background_errors.note("merge-topic-changes", merged);
+        }
         Ok(true)
     }
 
@@ -195,7 +191,9 @@ impl DirInner {
         let mut config = self.config.lock();
         hooks::before_listing_topics(self, &config)?;
         let ConfigResolver { topics, change_log, saved, .. } = &mut *config;
-        change_log.merge(&*self.options.backend, &self.path, topics, saved)?;
+        if change_log.needs_merge() {
+            change_log.rewrite_if_space(&*self.options.backend, &self.path, topics, saved)?;
+        }
 
         hooks::after_changing_topics(self, &config, &[]);
         Ok(())
