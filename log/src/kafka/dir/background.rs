@@ -11,12 +11,15 @@ use crate::kafka::config::BrokerConfig;
 use crate::runtime::background_error::BackgroundError;
 use crate::sync::Ordering;
 
+/// One run of a task. Its error is reported under the name of the task.
+type Work = fn(&DirInner) -> Result<()>;
+
 /// A periodic task.
 #[derive(Clone, Copy)]
 struct Periodic {
     name: &'static str,
     every_ms: u64,
-    work: fn(&DirInner),
+    work: Work,
     /// The value of `background_run` for which it repeats.
     run: u64,
 }
@@ -49,29 +52,27 @@ impl LogDir {
         let run = self.inner.background_run.fetch_add(1, Ordering::Relaxed) + 1;
         self.inner.warn_of_unused_settings(config);
         let configured = self.inner.add_defaults(&config.topic_defaults);
-        let retain: fn(&DirInner) = if configured.is_ok() { DirInner::retain } else { |_| () };
+        let retain: Work = if configured.is_ok() { DirInner::retain } else { |_| Ok(()) };
         self.inner
             .background_errors
             .note("kafka-log-retention", configured.map_err(|error| format!("not started: {error}")));
         let ms = |value: i64| u64::try_from(value).unwrap_or(0);
-        let all = [
+        let all: [(_, _, Work); 6] = [
             ("kafka-log-retention", config.log_retention_check_interval_ms, retain),
             ("idle-segments", config.log_retention_check_interval_ms, DirInner::release_idle_segments),
             (
                 "kafka-recovery-point-checkpoint",
                 i64::from(config.log_flush_offset_checkpoint_interval_ms),
-                DirInner::write_recovery_points,
+                |dir| dir.write_checkpoints(&[RECOVERY_POINTS]),
             ),
             (
                 "kafka-log-start-offset-checkpoint",
                 i64::from(config.log_flush_start_offset_checkpoint_interval_ms),
-                DirInner::write_log_starts,
+                |dir| dir.write_checkpoints(&[LOG_STARTS]),
             ),
-            (
-                "highwatermark-checkpoint",
-                config.replica_high_watermark_checkpoint_interval_ms,
-                DirInner::write_high_watermarks,
-            ),
+            ("highwatermark-checkpoint", config.replica_high_watermark_checkpoint_interval_ms, |dir| {
+                dir.write_checkpoints(&[HIGH_WATERMARKS])
+            }),
             (
                 "producer-id-expiration",
                 i64::from(config.producer_id_expiration_check_interval_ms),
@@ -99,7 +100,7 @@ impl DirInner {
                 && dir.background_run.load(Ordering::Relaxed) == periodic.run
                 && let Ok(inside) = dir.serve()
             {
-                (periodic.work)(&dir);
+                dir.note(periodic.name, (periodic.work)(&dir));
                 drop(inside);
                 dir.again(periodic, periodic.every_ms);
             }
@@ -149,7 +150,7 @@ impl DirInner {
         }
     }
 
-    fn retain(&self) {
+    fn retain(&self) -> Result<()> {
         hooks::before_retention(self);
 
         let cleaner = self.compaction();
@@ -171,29 +172,20 @@ impl DirInner {
                 self.note("kafka-log-retention", log.delete_old_segments().map(drop));
             }
         }
+        Ok(())
     }
 
-    fn release_idle_segments(&self) {
+    fn release_idle_segments(&self) -> Result<()> {
         for (_, log) in self.open_logs() {
             self.note("idle-segments", log.release_idle_segments().map(drop));
         }
+        Ok(())
     }
 
-    fn write_recovery_points(&self) {
-        self.note("kafka-recovery-point-checkpoint", self.write_checkpoints(&[RECOVERY_POINTS]));
-    }
-
-    fn write_log_starts(&self) {
-        self.note("kafka-log-start-offset-checkpoint", self.write_checkpoints(&[LOG_STARTS]));
-    }
-
-    fn write_high_watermarks(&self) {
-        self.note("highwatermark-checkpoint", self.write_checkpoints(&[HIGH_WATERMARKS]));
-    }
-
-    fn expire_producers(&self) {
+    fn expire_producers(&self) -> Result<()> {
         for (_, log) in self.open_logs() {
             log.expire_producers();
         }
+        Ok(())
     }
 }
