@@ -150,31 +150,23 @@ pub(crate) fn paused<T>(
     f: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
     compaction.pause(partition);
-    let guard = PauseGuard { compaction, partition, resumed: false };
+    let guard = PauseGuard { compaction, partition };
     let done = f();
-    guard.resume()?;
+    std::mem::forget(guard);
+
+    compaction.resume(partition)?;
     done
 }
 
-/// A guard that resumes compaction even after a panic.
+/// A guard that resumes compaction after a panic.
 struct PauseGuard<'c> {
     compaction: &'c dyn Compaction,
     partition: &'c TopicPartition,
-    resumed: bool,
-}
-
-impl PauseGuard<'_> {
-    fn resume(mut self) -> Result<()> {
-        self.resumed = true;
-        self.compaction.resume(self.partition)
-    }
 }
 
 impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
-        if !self.resumed
-            && let Err(error) = self.compaction.resume(self.partition)
-        {
+        if let Err(error) = self.compaction.resume(self.partition) {
             warn!(partition = %self.partition, %error, "failed to resume compaction after a panic");
         }
     }
