@@ -122,17 +122,12 @@ impl LogDir {
     /// [`Error::Io`](crate::Error::Io) if a write fails, in which case that file keeps its old contents.
     /// [`Error::Offline`](crate::Error::Offline) if the directory is offline.
     pub fn checkpoint(&self) -> Result<()> {
-        self.inner.checkpoint(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])
+        let _call = self.inner.serve()?;
+        self.inner.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])
     }
 }
 
 impl DirInner {
-    /// Registers a call and writes the named checkpoints.
-    pub(crate) fn checkpoint(&self, which: &[&str]) -> Result<()> {
-        let _call = self.serve()?;
-        self.write_checkpoints(which)
-    }
-
     /// Returns whether the stored checkpoints of the open logs are right, except for recovery points that are too low.
     pub(super) fn checkpoints_only_lag(&self) -> bool {
         let logs = self.open_logs();

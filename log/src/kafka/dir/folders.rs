@@ -144,8 +144,7 @@ impl DirInner {
         }
 
         let folders: Vec<_> = partitions.iter().map(|partition| self.folder(partition)).collect();
-        let files = vec![(PartitionMetadata::FILE_NAME, PartitionMetadata::new(id).to_bytes())];
-        let written = self.write_temporaries(&folders, &files);
+        let written = self.write_temporaries(&folders, id);
 
         // After a failure, a later call takes the folders that exist for durable ones.
         let naming = self.options.backend.names().start_sync(&self.path, Kind::Dir);
@@ -174,21 +173,17 @@ impl DirInner {
         }
     }
 
-    /// Creates `folders`, each with a temporary file for these names and contents, and returns those files.
-    fn write_temporaries(
-        &self,
-        folders: &[PathBuf],
-        files: &[(&str, Vec<u8>)],
-    ) -> Result<Vec<PathBuf>, IoError> {
+    /// Creates `folders`, each with a temporary file for the topic `id`, and returns those files.
+    fn write_temporaries(&self, folders: &[PathBuf], id: Uuid) -> Result<Vec<PathBuf>, IoError> {
         let names = self.options.backend.names();
+        let contents = PartitionMetadata::new(id).to_bytes();
+
         let mut temporaries = Vec::new();
         for folder in folders {
+            let temporary = folder.join(format!("{}.tmp", PartitionMetadata::FILE_NAME));
             names.create_dir_all(folder)?;
-            for (name, contents) in files {
-                let temporary = folder.join(format!("{name}.tmp"));
-                names.write(&temporary, contents, false)?;
-                temporaries.push(temporary);
-            }
+            names.write(&temporary, &contents, false)?;
+            temporaries.push(temporary);
         }
         Ok(temporaries)
     }

@@ -129,16 +129,17 @@ impl LogDir {
         let summary = Mutex::new(LoadSummary::default());
         for_each(options.threads, partitions, |partition| {
             let _call = inside.here();
-            let loaded = self.load_one(partition, &options);
+            let loaded = self.load_one(partition, &options, &summary);
             // Relaxed: the counter publishes no other data.
             let done = done.fetch_add(1, Ordering::Relaxed) + 1;
-            let log = match &loaded {
-                Ok(Loaded::Stray) => return summary.lock().stray.push(partition.clone()),
-                Ok(Loaded::Absent) => return,
-                Ok(Loaded::Log(log)) => Ok(&**log),
-                Err(error) => Err(error),
-            };
-            (options.progress)(LoadProgress { partition, done, of: partitions.len(), result: log });
+            let Some(loaded) = loaded.transpose() else { return };
+
+            (options.progress)(LoadProgress {
+                partition,
+                done,
+                of: partitions.len(),
+                result: loaded.as_deref(),
+            });
             let mut summary = summary.lock();
             match loaded {
                 Ok(_) => summary.opened += 1,
@@ -155,7 +156,13 @@ impl LogDir {
         Ok(summary)
     }
 
-    fn load_one(&self, partition: &TopicPartition, options: &LoadOptions<'_>) -> Result<Loaded> {
+    /// Returns `None` if the partition is absent or stray.
+    fn load_one(
+        &self,
+        partition: &TopicPartition,
+        options: &LoadOptions<'_>,
+        summary: &Mutex<LoadSummary>,
+    ) -> Result<Option<Arc<Log>>> {
         let known = if hooks::knows_folders(&self.inner) {
             self.inner.config.lock().folder_id(partition)
         } else {
@@ -164,14 +171,9 @@ impl LogDir {
         let id = if known.is_some() { known } else { self.inner.track_health(self.topic_id(partition))? };
         if (options.is_stray)(partition, id) {
             self.mark_stray(partition)?;
-            return Ok(Loaded::Stray);
+            summary.lock().stray.push(partition.clone());
+            return Ok(None);
         }
-        Ok(self.get(partition)?.map_or(Loaded::Absent, Loaded::Log))
+        self.get(partition)
     }
-}
-
-enum Loaded {
-    Log(Arc<Log>),
-    Stray,
-    Absent,
 }

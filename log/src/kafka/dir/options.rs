@@ -84,24 +84,15 @@ impl Default for LogDirOptions {
 impl LogDirOptions {
     /// Returns the default options for `backend`. They match those of [`OpenOptions`].
     pub fn new(backend: Arc<dyn Backend>) -> Self {
-        let OpenOptions {
-            backend,
-            config,
-            clock,
-            scheduler,
-            producer_expiration_ms,
-            producer_expiration_check_ms,
-            verify_transactions,
-            ..
-        } = OpenOptions::new(backend);
+        let log = OpenOptions::new(backend);
         LogDirOptions {
-            backend,
-            config,
-            clock,
-            scheduler,
-            producer_expiration_ms,
-            producer_expiration_check_ms,
-            verify_transactions,
+            backend: log.backend,
+            config: log.config,
+            clock: log.clock,
+            scheduler: log.scheduler,
+            producer_expiration_ms: log.producer_expiration_ms,
+            producer_expiration_check_ms: log.producer_expiration_check_ms,
+            verify_transactions: log.verify_transactions,
             shutdown_threads: 2,
             sources: ConfigSources::default(),
             journal_bytes: None,

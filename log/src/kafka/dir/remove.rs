@@ -85,10 +85,7 @@ impl DirInner {
     pub(crate) fn delete(self: &Arc<Self>, partition: &TopicPartition, notify: bool) -> Result<bool> {
         let _call = self.serve()?;
         self.delete_future(partition)?;
-        self.delete_current(partition, notify)
-    }
 
-    pub(super) fn delete_current(self: &Arc<Self>, partition: &TopicPartition, notify: bool) -> Result<bool> {
         let Some(name) = self.rename_away(partition, DirKind::Deleted, notify)? else { return Ok(false) };
         self.remove_later(name);
         Ok(true)
