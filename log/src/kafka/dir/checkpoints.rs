@@ -233,10 +233,7 @@ impl DirInner {
             .collect();
         stale.iter().try_for_each(|partition| {
             self.with_partition_lock(partition, || {
-                match self.options.backend.names().stat(&self.folder(partition))? {
-                    None => self.drop_stale_offsets(partition),
-                    Some(_) => Ok(()),
-                }
+                if self.exists(partition)? { Ok(()) } else { self.drop_stale_offsets(partition) }
             })
         })
     }

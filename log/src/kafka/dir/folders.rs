@@ -36,11 +36,8 @@ impl LogDir {
     #[doc(hidden)]
     pub fn has(&self, partition: &TopicPartition) -> Result<bool> {
         check_partition(partition)?;
-        let dir = &self.inner;
-        let _call = dir.enter()?;
-        Ok(dir
-            .track_health(dir.options.backend.names().stat(&dir.folder(partition)).map_err(Error::from))?
-            .is_some())
+        let _call = self.inner.enter()?;
+        self.inner.track_health(self.inner.exists(partition))
     }
 
     /// Returns the number of partitions, including those being moved in.
@@ -54,6 +51,20 @@ impl LogDir {
 impl DirInner {
     pub(crate) fn folder(&self, partition: &TopicPartition) -> PathBuf {
         self.path.join(partition.to_string())
+    }
+
+    /// Returns whether anything has the path of a partition's folder.
+    pub(super) fn exists(&self, partition: &TopicPartition) -> Result<bool> {
+        Ok(self.options.backend.names().stat(&self.folder(partition))?.is_some())
+    }
+
+    /// Returns whether a partition has a folder. Fails if a file has its path.
+    pub(super) fn has_folder(&self, partition: &TopicPartition) -> Result<bool> {
+        let path = self.folder(partition);
+        match self.track_health(self.options.backend.names().stat(&path).map_err(Error::from))? {
+            Some(stat) if stat.kind != Kind::Dir => Err(Error::NotADirectory { path, found: "a file" }),
+            found => Ok(found.is_some()),
+        }
     }
 
     /// Lists the partition directories that have canonical names.

@@ -8,7 +8,6 @@ use std::sync::{Arc, Weak};
 
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{TopicPartition, Uuid};
-use kseg_io_backends::Kind;
 
 use super::folders::check_partition;
 use super::move_folder::{copy_atomically, try_rename};
@@ -125,10 +124,7 @@ impl DirInner {
         self.with_partition_lock(partition, || {
             let names = self.options.backend.names();
             let folder = self.folder(partition);
-            let found = self.track_health(names.stat(&folder).map_err(Error::from))?;
-            if found.as_ref().is_some_and(|stat| stat.kind != Kind::Dir) {
-                return Err(Error::NotADirectory { path: folder, found: "a file" });
-            }
+            let has_folder = self.has_folder(partition)?;
             let open = self.logs.lock().get(partition).cloned();
             hooks::before_removing_partition(self, partition, open.as_deref())?;
             self.logs.lock().remove(partition);
@@ -137,7 +133,7 @@ impl DirInner {
                 log.abandon();
             }
             self.track_health(notified)?;
-            if found.is_none() {
+            if !has_folder {
                 self.config.lock().remove_folder(partition);
                 return Ok(None);
             }

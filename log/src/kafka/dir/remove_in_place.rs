@@ -60,7 +60,7 @@ impl DirInner {
         // The failed step may have been the last sync.
         names.sync_dir(&self.path)?;
 
-        if names.stat(&self.folder(partition))?.is_none() {
+        if !self.exists(partition)? {
             self.forget(partition);
             self.save_partition_config(partition, None)?;
         }

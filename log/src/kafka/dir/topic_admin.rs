@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use kseg_format::checkpoint::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_io_backends::Kind;
 use kseg_io_backends::internal::group_size;
 use tracing::warn;
 
@@ -265,7 +264,7 @@ impl DirInner {
             let mut partitions = Vec::new();
             for partition in indexes.into_iter().map(|index| TopicPartition::new(topic, index)) {
                 // Another program may have removed the folder.
-                if self.options.backend.names().stat(&self.folder(&partition))?.is_some() {
+                if self.exists(&partition)? {
                     partitions.push(partition);
                 }
             }
@@ -300,8 +299,7 @@ impl DirInner {
                 || (!self.is_only_copy() && config.partitions_of(topic).next().is_some())
         };
         // A topic may have been copied into the open directory.
-        Ok(is_known
-            || self.options.backend.names().stat(&self.folder(&TopicPartition::new(topic, 0)))?.is_none())
+        Ok(is_known || !self.exists(&TopicPartition::new(topic, 0))?)
     }
 
     /// Returns the folders that a topic may have.
@@ -319,8 +317,7 @@ impl DirInner {
         // A store's tables lack the folders that have not been opened since their creation.
         let count = if self.is_only_copy() { count } else { 0 };
         for index in 0..count {
-            let folder = || self.folder(&TopicPartition::new(name, index));
-            if indexes.insert(index) && self.options.backend.names().stat(&folder())?.is_none() {
+            if indexes.insert(index) && !self.exists(&TopicPartition::new(name, index))? {
                 // A failed creation or a deletion has left this gap. Only a listing shows what follows it.
                 let listed = self.partitions()?.into_iter().filter(|partition| partition.topic == name);
                 indexes.extend(listed.map(|partition| partition.partition));
@@ -388,19 +385,12 @@ impl DirInner {
 
     /// Fails if anything has the name of a partition of a new topic. Undoing the creation would remove it.
     fn check_folders_are_absent(&self, name: &str, partitions: i32) -> Result<()> {
-        for path in (0..partitions).map(|index| self.folder(&TopicPartition::new(name, index))) {
-            match self.track_health(self.options.backend.names().stat(&path).map_err(Error::from))? {
-                None => {}
-                Some(stat) if stat.kind != Kind::Dir => {
-                    return Err(Error::NotADirectory { path, found: "a file" });
-                }
-                Some(_) => {
-                    let what = format!(
-                        "cannot create topic {name}, because {} exists; move it away",
-                        path.display()
-                    );
-                    return Err(Error::InvalidArgument { what });
-                }
+        for partition in (0..partitions).map(|index| TopicPartition::new(name, index)) {
+            if self.has_folder(&partition)? {
+                let path = self.folder(&partition);
+                let what =
+                    format!("cannot create topic {name}, because {} exists; move it away", path.display());
+                return Err(Error::InvalidArgument { what });
             }
         }
         Ok(())
@@ -467,13 +457,8 @@ impl DirInner {
     fn make_missing_folders(&self, partitions: &[TopicPartition], id: Uuid) -> Result<()> {
         let mut missing = Vec::new();
         for partition in partitions {
-            let path = self.folder(partition);
-            match self.track_health(self.options.backend.names().stat(&path).map_err(Error::from))? {
-                None => missing.push(partition),
-                Some(stat) if stat.kind != Kind::Dir => {
-                    return Err(Error::NotADirectory { path, found: "a file" });
-                }
-                Some(_) => {}
+            if !self.has_folder(partition)? {
+                missing.push(partition);
             }
         }
         self.track_health(self.make_folders_together(&missing, id))
