@@ -74,11 +74,13 @@ impl DirInner {
 
     /// Returns the partition directories among `entries` that have canonical names.
     pub(super) fn canonical_folders(&self, entries: &[Entry]) -> Vec<(String, TopicPartition, DirKind)> {
-        all_folders(entries)
-            .filter(|(name, partition, kind)| {
-                has_canonical_name(name, partition, *kind) && !self.standalone.hides(name)
-            })
-            .collect()
+        let mut folders = Vec::new();
+        for (name, partition, kind) in entries.iter().filter_map(parse_folder) {
+            if has_canonical_name(name, &partition, kind) && !self.standalone.hides(name) {
+                folders.push((name.to_owned(), partition, kind));
+            }
+        }
+        folders
     }
 
     /// Renames directories such as `t-007` or `t-+7`, which Kafka accepts, to `t-7`, unless that name is
@@ -86,12 +88,11 @@ impl DirInner {
     pub(super) fn normalize_folder_names(&self, entries: &mut Vec<Entry>) -> Result<()> {
         let names = self.options.backend.names();
         let mut renamed = false;
-        for (name, partition, kind) in all_folders(entries) {
+        for (name, partition, kind) in entries.iter().filter_map(parse_folder) {
             let folder = self.folder(&partition);
-            let is_misnamed =
-                !has_canonical_name(&name, &partition, kind) && !self.standalone.contains(&name);
+            let is_misnamed = !has_canonical_name(name, &partition, kind) && !self.standalone.contains(name);
             if is_misnamed && names.stat(&folder)?.is_none() {
-                move_partition_folder(&*self.options.backend, &self.path.join(&name), &folder)?;
+                move_partition_folder(&*self.options.backend, &self.path.join(name), &folder)?;
                 info!(dir = %self.path.display(), name, to = %partition, "renamed partition directory to its canonical name");
                 renamed = true;
             }
@@ -241,13 +242,11 @@ impl DirInner {
     }
 }
 
-/// Returns the partition directories among `entries`.
-fn all_folders(entries: &[Entry]) -> impl Iterator<Item = (String, TopicPartition, DirKind)> {
-    entries.iter().filter(|entry| entry.kind == Kind::Dir).filter_map(|entry| {
-        let name = entry.name.to_str()?;
-        let (partition, kind) = parse_dir_name(name).ok()?;
-        check_topic_name(&partition.topic).is_ok().then(|| (name.to_owned(), partition, kind))
-    })
+/// Returns the name, partition and kind of an entry that is a partition directory.
+pub(super) fn parse_folder(entry: &Entry) -> Option<(&str, TopicPartition, DirKind)> {
+    let name = entry.name.to_str().filter(|_| entry.kind == Kind::Dir)?;
+    let (partition, kind) = parse_dir_name(name).ok()?;
+    check_topic_name(&partition.topic).is_ok().then_some((name, partition, kind))
 }
 
 /// Rejects invalid topic names and negative partition numbers before they are used in a path.

@@ -8,10 +8,9 @@ use kseg_io_backends::{Backend, Entry, Kind};
 use kseg_segment::{FileKind, parse_file_name};
 
 use super::LogDir;
-use super::folders::is_known_name;
+use super::folders::{is_known_name, parse_folder};
 use crate::error::Result;
 use crate::inspect::read_only::lone::has_own_checkpoint;
-use crate::kafka::topic_name::{check_topic_name, parse_dir_name};
 
 /// The contents of a path, as classified by [`LogDir::inspect`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,8 +50,8 @@ impl LogDir {
             return Ok(DirContents::DataDir);
         }
         let entries = names.list(path)?;
-        let folders = || entries.iter().filter(|entry| is_partition(entry));
-        if folders().next().is_none() && holds_log(&entries) {
+        let folders = || entries.iter().filter(|entry| parse_folder(entry).is_some());
+        if folders().next().is_none() && entries.iter().any(is_log_file) {
             return Ok(DirContents::Partition);
         }
         let ours = entries.iter().any(|entry| is_known_name(&entry.name.to_string_lossy()));
@@ -75,26 +74,16 @@ impl LogDir {
     }
 }
 
-/// Whether an entry is a folder with a partition's name.
-fn is_partition(entry: &Entry) -> bool {
-    let parsed = entry.name.to_str().filter(|_| entry.kind == Kind::Dir).map(parse_dir_name);
-    parsed.is_some_and(|parsed| parsed.is_ok_and(|(p, _)| check_topic_name(&p.topic).is_ok()))
+/// Whether an entry is a file that a log has.
+fn is_log_file(entry: &Entry) -> bool {
+    let Some(name) = entry.name.to_str().filter(|_| entry.kind == Kind::File) else { return false };
+    [PartitionMetadata::FILE_NAME, LEADER_EPOCHS].contains(&name)
+        || parse_file_name(name).is_some_and(|name| name.kind == FileKind::Log)
 }
 
-/// Whether a directory with these entries holds a log.
-pub(super) fn holds_log(entries: &[Entry]) -> bool {
-    entries.iter().filter(|entry| entry.kind == Kind::File).filter_map(|entry| entry.name.to_str()).any(
-        |name| {
-            name == PartitionMetadata::FILE_NAME
-                || name == LEADER_EPOCHS
-                || parse_file_name(name).is_some_and(|name| name.kind == FileKind::Log)
-        },
-    )
-}
-
-/// Works like [`holds_log`], but requires a name that only Kafka writes. `20240101.log` also parses as a segment.
+/// Whether a log file among `entries` has a name that only Kafka writes. `20240101.log` also parses as a segment.
 fn proves_log(entries: &[Entry]) -> bool {
-    entries.iter().any(|entry| holds_log(std::slice::from_ref(entry)) && !is_foreign(entry))
+    entries.iter().any(|entry| is_log_file(entry) && !is_foreign(entry))
 }
 
 /// Returns whether an entry would be taken for a file of a segment, although no log gives a file that name.
@@ -116,7 +105,9 @@ pub(super) fn refuse_foreign_files(backend: &dyn Backend, path: &Path) -> Result
         return Ok(());
     }
 
-    for folder in entries.iter().filter(|entry| is_partition(entry)).map(|entry| path.join(&entry.name)) {
+    for folder in
+        entries.iter().filter(|entry| parse_folder(entry).is_some()).map(|entry| path.join(&entry.name))
+    {
         // Opening the partition reports an unreadable folder.
         let files = match names.list_names(&folder) {
             Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => continue,
