@@ -49,6 +49,18 @@ struct ManagedDir {
     cordoned: Mutex<bool>,
 }
 
+impl ManagedDir {
+    /// Returns the directory, unless it is offline.
+    fn live(&self) -> Option<&LogDir> {
+        self.dir.as_ref().ok().filter(|dir| dir.offline().is_none())
+    }
+
+    /// Returns the reason the directory is offline, or `None` if it is online.
+    fn offline(&self) -> Option<String> {
+        self.dir.as_ref().map_or_else(|cause| Some(cause.clone()), LogDir::offline)
+    }
+}
+
 /// The status of one data directory of a [`LogManager`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -214,7 +226,7 @@ impl LogManager {
 
     /// Returns the online directories, in the order passed to [`open`](Self::open).
     pub fn live(&self) -> impl Iterator<Item = &LogDir> {
-        self.dirs.iter().filter_map(|place| place.dir.as_ref().ok()).filter(|dir| dir.offline().is_none())
+        self.dirs.iter().filter_map(ManagedDir::live)
     }
 
     /// Returns the status of every directory, in the order passed to [`open`](Self::open).
@@ -225,10 +237,7 @@ impl LogManager {
         self.dirs
             .iter()
             .map(|place| {
-                let offline = match &place.dir {
-                    Ok(dir) => dir.offline(),
-                    Err(cause) => Some(cause.clone()),
-                };
+                let offline = place.offline();
                 let partitions = match &place.dir {
                     Ok(dir) if offline.is_none() => dir.load()?,
                     _ => 0,
@@ -244,14 +253,11 @@ impl LogManager {
         self.live().map(|dir| dir.inner.enter()).collect()
     }
 
-    fn any_offline(&self) -> Option<Error> {
-        self.dirs.iter().find_map(|place| {
-            let cause = match &place.dir {
-                Ok(dir) => dir.offline()?,
-                Err(cause) => cause.clone(),
-            };
-            Some(Error::Offline { dir: place.path.clone(), cause })
-        })
+    /// Fails if any directory is offline.
+    fn check_online(&self) -> Result<()> {
+        let offline =
+            |place: &ManagedDir| Some(Error::Offline { cause: place.offline()?, dir: place.path.clone() });
+        self.dirs.iter().find_map(offline).map_or(Ok(()), Err)
     }
 
     /// Sets whether a directory is cordoned, that is, closed to new partitions.
@@ -294,10 +300,7 @@ impl LogManager {
     /// Returns the broker epoch recorded by the last clean shutdown. Returns `None` unless all directories
     /// are online and recorded the same epoch.
     pub fn broker_epoch(&self) -> Option<i64> {
-        let mut epochs = self.dirs.iter().map(|place| {
-            let dir = place.dir.as_ref().ok().filter(|dir| dir.offline().is_none());
-            dir.and_then(LogDir::broker_epoch)
-        });
+        let mut epochs = self.dirs.iter().map(|place| place.live()?.broker_epoch());
         let first = epochs.next()??;
         epochs.all(|epoch| epoch == Some(first)).then_some(first)
     }
@@ -423,9 +426,7 @@ impl LogManager {
         if let Some(log) = self.get(partition)? {
             return Ok(log);
         }
-        if let Some(offline) = self.any_offline() {
-            return Err(offline);
-        }
+        self.check_online()?;
         if candidates.is_empty() {
             *candidates = self.candidates()?;
         }
@@ -441,7 +442,7 @@ impl LogManager {
                 }
             }
         }
-        let gone = || self.any_offline().unwrap_or(Error::Closed { dir: PathBuf::new() });
+        let gone = || self.check_online().err().unwrap_or(Error::Closed { dir: PathBuf::new() });
         Err(last.unwrap_or_else(gone))
     }
 
@@ -449,8 +450,7 @@ impl LogManager {
     fn candidates(&self) -> Result<Vec<(usize, &LogDir)>> {
         let mut open = Vec::new();
         for place in &self.dirs {
-            if let Ok(dir) = &place.dir
-                && dir.offline().is_none()
+            if let Some(dir) = place.live()
                 && !*place.cordoned.lock()
             {
                 open.push((dir.inner.tracked_load().map_or_else(|| dir.load(), Ok)?, dir));
@@ -477,7 +477,7 @@ impl LogManager {
                 deleted |= dir.delete(partition)?;
             }
         }
-        if deleted { Ok(true) } else { self.any_offline().map_or(Ok(false), Err) }
+        if deleted { Ok(true) } else { self.check_online().map(|()| false) }
     }
 
     /// Attaches a cleaner to every online directory. See [`LogDir::set_compaction`].
@@ -512,9 +512,7 @@ impl LogManager {
         config: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Topic> {
         let _call = self.enter()?;
-        if let Some(offline) = self.any_offline() {
-            return Err(offline);
-        }
+        self.check_online()?;
         let topic = Topic::new(name, partitions, config)?;
         let mut folders = BTreeSet::new();
         for dir in self.live() {
@@ -536,9 +534,7 @@ impl LogManager {
     /// [`Error::Offline`] if any directory is offline. Otherwise those of [`LogDir::alter_topic`].
     pub fn alter_topic(&self, name: &str, set: &[(&str, &str)], unset: &[&str]) -> Result<()> {
         let _call = self.enter()?;
-        if let Some(offline) = self.any_offline() {
-            return Err(offline);
-        }
+        self.check_online()?;
         let topic = self.topic(name)?.ok_or_else(|| problem(name, TopicProblem::Unknown))?;
         let one = BTreeMap::from([(name.to_owned(), topic.clone())]);
         for dir in self.live() {
@@ -562,9 +558,7 @@ impl LogManager {
     /// [`Error::Offline`] if any directory is offline. Otherwise those of [`LogDir::delete_topic`].
     pub fn delete_topic(&self, name: &str) -> Result<()> {
         let _call = self.enter()?;
-        if let Some(offline) = self.any_offline() {
-            return Err(offline);
-        }
+        self.check_online()?;
         let mut moves = self.placing.lock();
         let mut known = false;
         for dir in self.live() {
@@ -588,7 +582,9 @@ impl LogManager {
             metrics.dirs.push(status.into());
         }
         for dir in self.live() {
-            metrics.add(&dir.metrics());
+            let own = dir.metrics();
+            metrics.logs.extend(own.logs);
+            metrics.counts.add(&own.counts);
         }
         Ok(metrics)
     }

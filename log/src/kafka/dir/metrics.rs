@@ -32,11 +32,6 @@ impl Metrics {
     pub fn cordoned_dirs(&self) -> usize {
         self.dirs.iter().filter(|dir| dir.cordoned).count()
     }
-
-    pub(crate) fn add(&mut self, other: &Metrics) {
-        self.logs.extend(other.logs.iter().cloned());
-        self.counts.add(&other.counts);
-    }
 }
 
 /// The metrics of one data directory.
