@@ -556,10 +556,14 @@ impl Error {
     /// unknown state.
     pub(crate) fn fences(&self) -> bool {
         use kseg_io_backends::Verdict;
-        let io = match self {
-            Error::Io(io) | Error::Segment { source: kseg_segment::Error::Io(io), .. } => io,
-            _ => return false,
-        };
-        matches!(io.verdict(), Verdict::Damaged | Verdict::Fenced)
+        self.io().is_some_and(|io| matches!(io.verdict(), Verdict::Damaged | Verdict::Fenced))
+    }
+
+    /// Returns the failed I/O call, also if a segment has made it.
+    pub(crate) fn io(&self) -> Option<&IoError> {
+        match self {
+            Error::Io(io) | Error::Segment { source: kseg_segment::Error::Io(io), .. } => Some(io),
+            _ => None,
+        }
     }
 }

@@ -71,12 +71,7 @@ fn is_in_partition(path: &Path) -> bool {
 
 /// Returns whether `error` shows that the process lacks the permission for a file.
 pub fn is_permission_denied(error: &Error) -> bool {
-    match error {
-        Error::Io(io) | Error::Segment { source: kseg_segment::Error::Io(io), .. } => {
-            io.kind() == io::ErrorKind::PermissionDenied
-        }
-        _ => false,
-    }
+    error.io().is_some_and(|io| io.kind() == io::ErrorKind::PermissionDenied)
 }
 
 /// Returns `None` if the class depends on the error's source.

@@ -86,10 +86,7 @@ impl DirHealth {
     /// Takes the directory offline if `error` is a device failure. A full disk is not: reads still work, and
     /// writes resume when space is freed.
     pub(crate) fn note(&self, error: &Error) {
-        let io = match error {
-            Error::Io(io) | Error::Segment { source: kseg_segment::Error::Io(io), .. } => io,
-            _ => return,
-        };
+        let Some(io) = error.io() else { return };
         let is_failure = match Reach::of(io) {
             Reach::Call => false,
             // A broker relies on its replicas instead.
