@@ -83,7 +83,7 @@ fn count_in_cluster(data: &DataDir, topic: &str, sources: &ConfigSources) -> Opt
     let metadata_dir = sources.metadata_dir.as_deref().unwrap_or(dir);
     let node =
         NodeAssignment::read(&StdBackend::new(), metadata_dir, node::identity(dir)?.node_id?).ok()??;
-    node.partition_count(data.dir.topic(topic).ok()??.id)
+    node.partition_counts.get(&data.dir.topic(topic).ok()??.id).copied()
 }
 
 /// Warns about the consequences of appending if `data` is a broker's directory.

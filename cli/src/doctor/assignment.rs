@@ -73,7 +73,7 @@ pub(super) fn check(ensemble: &Ensemble<'_>, log: Option<&(NodeAssignment, bool)
         }
     }
     let is_given = |id: &Uuid| ensemble.dirs.iter().any(|dir| dir.id() == Some(*id));
-    let registered = log.map_or(&[][..], |(log, _)| log.log_dirs());
+    let registered = log.map_or(&[][..], |(log, _)| &log.log_dirs);
     let has_all_dirs =
         ensemble.node.dirs.is_some() || !registered.is_empty() && registered.iter().all(is_given);
     if !has_all_dirs {

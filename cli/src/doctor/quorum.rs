@@ -79,14 +79,14 @@ pub(super) fn check(ensemble: &Ensemble<'_>, report: &mut Report) -> Option<(Nod
                 .action("keep the node's current log in its metadata directory, and move any other out of log.dirs");
         }
     }
-    let usable = |log: &NodeAssignment| !log.is_empty() && ensemble.node_id.is_some();
+    let usable = |log: &NodeAssignment| has_records(log) && ensemble.node_id.is_some();
     let other = || read(ensemble.sources.metadata_dir.as_ref()?).ok()?.filter(usable);
     let found = assignment.filter(usable).map(|log| (log, true)).or_else(|| Some((other()?, false)));
     if let Some((log, false)) = &found
         && let Some(path) = &ensemble.sources.metadata_dir
     {
         check_newer(log, report);
-        check_version(ensemble, path, log.metadata_version(), report);
+        check_version(ensemble, path, log.metadata_version, report);
     }
     if found.is_none() {
         report.unchecked("assignment", "topic ids and replica assignments, which need the node's id and a readable metadata log with records");
@@ -94,8 +94,13 @@ pub(super) fn check(ensemble: &Ensemble<'_>, report: &mut Report) -> Option<(Nod
     found
 }
 
+/// Returns whether the log has a `metadata.version` or topics, as it does after a node's first start.
+fn has_records(log: &NodeAssignment) -> bool {
+    log.metadata_version.is_some() || log.newer.is_some() || !log.topic_ids.is_empty()
+}
+
 fn check_newer(log: &NodeAssignment, report: &mut Report) {
-    if let Some(newer) = log.newer() {
+    if let Some(newer) = log.newer {
         note_newer(&format!("the rules of releases after {KAFKA}"), newer, report);
     }
     if let Some(skipped) = log.skipped() {
@@ -118,7 +123,7 @@ fn check_files(ensemble: &Ensemble<'_>, dir: &Dir, log: Option<&NodeAssignment>,
     let has_run = ensemble.dirs.iter().any(has_partitions)
         || folder.join(QUORUM_STATE).exists() && !has_segment(&folder)
         || dir.has(".lock") && !folder.exists();
-    let is_empty = log.map_or(!folder.exists(), NodeAssignment::is_empty);
+    let is_empty = log.map_or(!folder.exists(), |log| !has_records(log));
     let is_observer = ensemble.node.has_role("controller") == Some(false);
     if is_empty && !has_run {
         report.unchecked(
@@ -159,10 +164,10 @@ fn check_files(ensemble: &Ensemble<'_>, dir: &Dir, log: Option<&NodeAssignment>,
         );
     }
     // Logs without a metadata.version are older than bootstrap.checkpoint.
-    if log.is_some_and(|log| !log.is_empty() && log.metadata_version().is_none()) {
+    if log.is_some_and(|log| has_records(log) && log.metadata_version.is_none()) {
         return report.unchecked("bootstrap", "bootstrap.checkpoint and the metadata log's topic id, because the log is not from Kafka 3.3 or later");
     }
-    let level = log.and_then(NodeAssignment::metadata_version);
+    let level = log.and_then(|log| log.metadata_version);
     check_version(ensemble, &folder, level, report);
     let log_dirs = ensemble.node.dirs.as_ref().map_or(0, |dirs| dirs.log_dirs.len());
     if let Some(level) = level.filter(|&level| level < FIRST_JBOD_VERSION)
@@ -230,7 +235,7 @@ fn check_files(ensemble: &Ensemble<'_>, dir: &Dir, log: Option<&NodeAssignment>,
             .command("preview the repair, which restores a missing id", ensemble.repair(&dir.path))
             .action("after a disk replacement, remove and add the controller with kafka-metadata-quorum.sh");
     }
-    if !is_observer && log.is_some_and(|log| !log.is_empty()) && !folder.join(QUORUM_STATE).exists() {
+    if !is_observer && log.is_some_and(|log| has_records(log)) && !folder.join(QUORUM_STATE).exists() {
         report
             .add(
                 Severity::Advice,

@@ -172,7 +172,7 @@ impl Source for Local {
     fn open(&mut self, name: &str, _: &str) -> Result<Option<Topic>, String> {
         let entry = self.listing.topics[name].clone();
         let (config, default_retention_ms) = self.config(name).map_err(text)?;
-        let in_cluster = self.node.as_ref().and_then(|node| node.partition_count(entry.id));
+        let in_cluster = self.node.as_ref().and_then(|node| node.partition_counts.get(&entry.id).copied());
         let (partitions, mut warnings) = (in_cluster.unwrap_or(0).max(entry.partitions), Vec::new());
         if partitions > TopicConfig::MAX_PARTITIONS {
             return Err(format!(

@@ -229,7 +229,7 @@ mod tests {
 
             let properties =
                 MetaProperties::parse(&fs::read(root.join("data/meta.properties")).unwrap()).unwrap();
-            assert_eq!(metadata.cluster_id(), properties.cluster_id.as_deref());
+            assert_eq!(metadata.cluster_id, properties.cluster_id);
             assert_eq!(json!(metadata.broker_config(Some(1))), json!({"min.insync.replicas": "1"}));
             let expected = json!({
                 "__consumer_offsets": {

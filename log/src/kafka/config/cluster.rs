@@ -35,7 +35,8 @@ const MAX_META_PROPERTIES_BYTES: u64 = 1 << 20;
 /// on disk, so the newest records count even if the quorum has not committed them yet.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterMetadata {
-    cluster_id: Option<String>,
+    /// The cluster id from the `meta.properties` file next to the metadata log, if there is one.
+    pub cluster_id: Option<String>,
     image: Image,
 }
 
@@ -56,16 +57,8 @@ impl ClusterMetadata {
     pub fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<ClusterMetadata>> {
         let log_dir = log_folder(dir);
         let parent = log_dir.parent().unwrap_or(dir);
-        if backend.names().stat(&log_dir)?.is_none() {
-            return Ok(None);
-        }
-        let image = replay_with_retries(backend, &log_dir, Listing::read(backend, &log_dir, None)?)?;
+        let Some(image) = read_image(backend, &log_dir, None)? else { return Ok(None) };
         Ok(Some(ClusterMetadata { cluster_id: read_cluster_id(backend, parent)?, image }))
-    }
-
-    /// Returns the cluster id from the `meta.properties` file next to the metadata log, if there is one.
-    pub fn cluster_id(&self) -> Option<&str> {
-        self.cluster_id.as_deref()
     }
 
     /// Returns the first unknown record type. Such records may override settings, so delete nothing on their basis.
@@ -115,6 +108,14 @@ impl fmt::Debug for ClusterMetadata {
 fn log_folder(dir: &Path) -> PathBuf {
     let name = format!("{CLUSTER_METADATA_TOPIC}-0");
     if dir.ends_with(&name) { dir.to_owned() } else { dir.join(name) }
+}
+
+/// Replays the metadata log in `folder`, if that exists. With a `node_id`, reads it as that node does at start-up.
+fn read_image(backend: &dyn Backend, folder: &Path, node_id: Option<i32>) -> Result<Option<Image>> {
+    if backend.names().stat(folder)?.is_none() {
+        return Ok(None);
+    }
+    replay_with_retries(backend, folder, Listing::read(backend, folder, node_id)?).map(Some)
 }
 
 /// Replays the listed files. A running broker may be appending a batch or deleting old files, so a failed replay is

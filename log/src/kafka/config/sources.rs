@@ -177,7 +177,7 @@ impl BrokerSources {
             read => read?,
         };
         let Some(metadata) = metadata else { return Ok(()) };
-        if let Some((found, expected)) = metadata.cluster_id().zip(self.cluster_id.as_deref())
+        if let Some((found, expected)) = metadata.cluster_id.as_deref().zip(self.cluster_id.as_deref())
             && found != expected
         {
             return Err(invalid(

@@ -8,9 +8,8 @@ use kseg_format::kraft::Voter;
 use kseg_format::{NewerFormat, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 
-use super::files::Listing;
 use super::image::Image;
-use super::{log_folder, replay_with_retries};
+use super::{log_folder, read_image};
 use crate::error::Result;
 
 /// The time that a broker may need to create or rename a folder after the metadata record, in ms.
@@ -19,12 +18,19 @@ const APPLY_MS: i64 = 3000;
 /// The replicas and directories that a KRaft metadata log assigns to one node.
 #[derive(Clone)]
 pub struct NodeAssignment {
-    topic_ids: BTreeMap<String, Uuid>,
+    /// The id of each topic in the cluster.
+    pub topic_ids: BTreeMap<String, Uuid>,
+    /// The number of partitions that each topic has in the whole cluster.
+    pub partition_counts: BTreeMap<Uuid, u32>,
+    /// The directory ids in the broker's latest registration. Kafka records them since 3.7.
+    pub log_dirs: Vec<Uuid>,
+    /// The `metadata.version` level. Every log of Kafka 3.3 or later starts with one.
+    pub metadata_version: Option<i16>,
+    /// The first sign that a newer Kafka wrote the log.
+    pub newer: Option<NewerFormat>,
+    skipped: Option<NewerFormat>,
     topic_names: BTreeMap<Uuid, String>,
     state: NodeState,
-    metadata_version: Option<i16>,
-    newer: Option<NewerFormat>,
-    skipped: Option<NewerFormat>,
 }
 
 /// A replica that is assigned to a node.
@@ -52,19 +58,17 @@ impl NodeAssignment {
     /// The same as [`ClusterMetadata::read`](super::ClusterMetadata::read). It also fails at any record that Kafka cannot
     /// replay after the earlier ones, such as a change to an unregistered broker, unless a newer Kafka wrote the log.
     pub fn read(backend: &dyn Backend, dir: &Path, node_id: i32) -> Result<Option<NodeAssignment>> {
-        let folder = log_folder(dir);
-        if backend.names().stat(&folder)?.is_none() {
-            return Ok(None);
-        }
-        let Image { topic_ids, topic_names, node, metadata_version, newer, skipped, .. } =
-            replay_with_retries(backend, &folder, Listing::read(backend, &folder, Some(node_id))?)?;
-        Ok(node.map(|state| NodeAssignment {
+        let Some(image) = read_image(backend, &log_folder(dir), Some(node_id))? else { return Ok(None) };
+        let Image { topic_ids, topic_names, node, metadata_version, newer, skipped, .. } = image;
+        Ok(node.map(|mut state| NodeAssignment {
             topic_ids,
-            topic_names,
-            state,
+            partition_counts: std::mem::take(&mut state.partition_counts),
+            log_dirs: std::mem::take(&mut state.log_dirs),
             metadata_version,
             newer,
             skipped,
+            topic_names,
+            state,
         }))
     }
 
@@ -76,24 +80,9 @@ impl NodeAssignment {
         Ok(super::files::read_bootstrap(backend, path)?.metadata_version)
     }
 
-    /// Returns the `metadata.version` level. Every log of Kafka 3.3 or later starts with one.
-    pub fn metadata_version(&self) -> Option<i16> {
-        self.metadata_version
-    }
-
-    /// Returns the first sign that a newer Kafka wrote the log.
-    pub fn newer(&self) -> Option<NewerFormat> {
-        self.newer
-    }
-
     /// Returns the first record of a newer format that was skipped, and that could have changed the assignment.
     pub fn skipped(&self) -> Option<NewerFormat> {
         self.skipped
-    }
-
-    /// Returns whether the log has neither a `metadata.version` nor topics, as before a node's first start.
-    pub fn is_empty(&self) -> bool {
-        self.metadata_version.is_none() && self.newer.is_none() && self.topic_ids.is_empty()
     }
 
     /// Returns the id of a topic, or `None` if the topic does not exist.
@@ -116,11 +105,6 @@ impl NodeAssignment {
         })
     }
 
-    /// Returns the number of partitions that a topic has in the whole cluster.
-    pub fn partition_count(&self, topic_id: Uuid) -> Option<u32> {
-        self.state.partition_counts.get(&topic_id).copied()
-    }
-
     /// Returns whether a replica was removed so close to the end of the log that its folder may still exist.
     pub fn is_recently_removed(&self, topic_id: Uuid, partition: i32) -> bool {
         self.state.removed.get(&(topic_id, partition)).is_some_and(|&time| self.state.is_recent(time))
@@ -132,11 +116,6 @@ impl NodeAssignment {
     pub fn has_changed_since(&self, earlier: &NodeAssignment, topic: &str) -> bool {
         self.topic_id(topic) != earlier.topic_id(topic)
             || self.state.deleted_topics.get(topic).is_some_and(|&time| earlier.state.is_recent(time))
-    }
-
-    /// Returns the directory ids in the broker's latest registration. Kafka records them since 3.7.
-    pub fn log_dirs(&self) -> &[Uuid] {
-        &self.state.log_dirs
     }
 
     /// Returns the id that the node's metadata directory must have, if the node is a voter of a dynamic quorum.
