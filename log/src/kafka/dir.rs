@@ -64,7 +64,6 @@ use std::sync::Arc;
 
 use kseg_format::TopicPartition;
 use kseg_format::checkpoint::CheckpointError;
-use kseg_format::metadata_files::MetaProperties;
 use kseg_io_backends::internal::DirAnchor;
 
 use self::checkpoints::{CheckpointedOffsets, Checkpoints};
@@ -79,8 +78,6 @@ use crate::runtime::active_calls::ActiveCalls;
 pub(crate) use crate::runtime::active_calls::CallGuard;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::sync::{AtomicU64, Mutex, note_drop};
-
-const MARKER_SIZE_MAX: u64 = 64 * 1024;
 
 /// An open data directory, locked against brokers and other processes.
 ///
@@ -217,21 +214,6 @@ impl LogDir {
     #[doc(hidden)]
     pub fn unknown(&self) -> &[String] {
         &self.inner.unknown
-    }
-
-    /// Reads the directory and node ids from `meta.properties`. Returns `None` if the file does not exist.
-    ///
-    /// # Errors
-    /// [`Error::SmallFile`] if the file is malformed, or [`Error::Io`] if it cannot be read.
-    #[doc(hidden)]
-    pub fn meta_properties(&self) -> Result<Option<MetaProperties>> {
-        let _call = self.inner.enter()?;
-        let path = self.inner.path.join(MetaProperties::FILE_NAME);
-        let Some(bytes) = self.inner.options.backend.names().read(&path, MARKER_SIZE_MAX)? else {
-            return Ok(None);
-        };
-        let parsed = MetaProperties::parse(&bytes);
-        parsed.map(Some).map_err(|source| Error::SmallFile { path, source })
     }
 }
 

@@ -207,7 +207,6 @@ fn shared_directory_rejects_calls_after_shutdown() {
     refused("partitions", dir.partitions().map(drop));
     refused("has", dir.has(&at).map(drop));
     refused("id", dir.topic_id(&at).map(drop));
-    refused("properties", dir.meta_properties().map(drop));
     assert_eq!(list_dir(&bench, "/data"), before);
     let append = log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(0), Origin::Client);
     assert!(matches!(append, Err(Error::Closed { .. })));

@@ -245,15 +245,14 @@ fn directory_ids_identify_directories() {
         write(&bench, &format!("/disk{n}/{}", MetaProperties::FILE_NAME), text(of).as_bytes());
     }
     let five = manager(&bench, 5);
-    let ids: Vec<_> = five
-        .live()
-        .map(|dir| dir.meta_properties().expect("read").and_then(|meta| meta.directory_id))
-        .collect();
-    assert_eq!(ids, [None, None, None, Some(id(3)), Some(id(4))]);
-    let with = |id: Uuid| {
-        five.live()
-            .find(|dir| dir.meta_properties().expect("read").and_then(|meta| meta.directory_id) == Some(id))
+    let id_of = |dir: &LogDir| {
+        let file =
+            bench.backend.names().read(&dir.path().join(MetaProperties::FILE_NAME), 1000).expect("read")?;
+        MetaProperties::parse(&file).expect("valid").directory_id
     };
+    let ids: Vec<_> = five.live().map(id_of).collect();
+    assert_eq!(ids, [None, None, None, Some(id(3)), Some(id(4))]);
+    let with = |id: Uuid| five.live().find(|dir| id_of(dir) == Some(id));
     with(id(4)).expect("it is known").get_or_create(&p(0), None).expect("a log");
     assert_eq!(placed(&five, 0), PathBuf::from("/disk4"));
     // With an unknown id or no id, any directory may be chosen.

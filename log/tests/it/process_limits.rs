@@ -78,7 +78,6 @@ fn survives(spec: &str, fault: Fault) -> bool {
     retry(&|| log.delete_old_segments().map(drop));
     bench.scheduler.advance(120_000);
     retry(&|| dir.checkpoint());
-    retry(&|| dir.meta_properties().map(drop));
     faulty.clear();
 
     assert_eq!(dir.offline(), None, "{context}");
