@@ -9,7 +9,6 @@ pub(crate) mod pressure;
 mod rolls;
 pub(crate) mod settings;
 
-use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
@@ -103,11 +102,5 @@ impl DirShared {
             store,
             newest_read_ms: AtomicI64::new(i64::MIN),
         }
-    }
-}
-
-impl fmt::Debug for DirShared {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DirShared").field("health", &self.health).finish_non_exhaustive()
     }
 }

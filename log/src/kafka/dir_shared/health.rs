@@ -1,6 +1,5 @@
 //! The health of a data directory. The first device error takes all of its logs offline.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Weak;
 use std::task::Waker;
@@ -132,11 +131,5 @@ pub(crate) fn wake_elsewhere(wakers: Vec<Waker>) {
         if spawn_job("kseg-offline", wake.clone()).is_err() {
             wake();
         }
-    }
-}
-
-impl fmt::Debug for DirHealth {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Health").field("dir", &self.dir).field("cause", &self.cause()).finish()
     }
 }
