@@ -17,11 +17,6 @@ use crate::kafka::topic_name::{DirKind, dir_name};
 use crate::runtime::random::unique;
 
 impl DirInner {
-    /// Returns the partition's future log, if one was created since the directory was opened.
-    pub(crate) fn future(&self, partition: &TopicPartition) -> Option<Arc<Log>> {
-        self.futures.lock().get(partition).cloned()
-    }
-
     /// Creates an empty future log starting at `start`. The partition must not already have one.
     ///
     /// The caller fills it with [`Log::append_as_follower`] and then calls [`promote`](Self::promote).

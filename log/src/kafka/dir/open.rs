@@ -328,7 +328,7 @@ impl LockedDir {
     /// Fails if a standalone log with a partition's name is open. From now on, the directory's lock excludes it.
     pub(crate) fn check_standalone_logs_are_closed(&self) -> Result<()> {
         let dir = &self.0;
-        for name in dir.standalone.names() {
+        for name in &dir.standalone.names {
             drop(dir.options.backend.names().lock_dir(&dir.path.join(name)).map_err(Error::of_lock)?);
         }
         Ok(())

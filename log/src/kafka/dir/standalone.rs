@@ -19,7 +19,7 @@ use crate::kafka::topic_name::parse_dir_name;
 /// The names of the folders.
 #[derive(Debug, Default)]
 pub(crate) struct StandaloneLogs {
-    names: BTreeSet<String>,
+    pub(super) names: BTreeSet<String>,
     /// Whether the directory may open them.
     are_visited: bool,
 }
@@ -44,10 +44,6 @@ impl StandaloneLogs {
             Some(name) if is_new && !are_visited => Err(refusal(&snapshot.root().join(name))),
             _ => Ok(found),
         }
-    }
-
-    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
-        self.names.iter()
     }
 
     /// Returns whether the folder `name` is such a log.

@@ -141,7 +141,8 @@ impl LogManager {
         (source, log): (&LogDir, &Arc<Log>),
         target: &LogDir,
     ) -> Result<Arc<Log>> {
-        if let Some(copy) = target.inner.future(partition)
+        let future = target.inner.futures.lock().get(partition).cloned();
+        if let Some(copy) = future
             && moves.get(partition).is_some_and(|begun| begun.is_of(log, &copy))
             && copy.inner.check_writable().is_ok()
         {
