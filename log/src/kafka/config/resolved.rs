@@ -98,19 +98,16 @@ impl ResolvedConfig {
                 |&(settings, origin, is_known): &Layer<'a>| Some((settings?.get(key)?, origin, is_known));
             let Some((value, origin, is_known)) = layers.iter().rev().find_map(in_layer) else { continue };
             // Most keys have the value that `effective` starts with, and need no parsing.
-            let changes_value = DEFAULTS.get(key) != Some(value);
-            // A broker may accept values that this crate does not.
-            match changes_value
-                .then(|| resolved.effective.clone().with_pairs([(key, value.as_str())]))
-                .transpose()
-            {
-                Ok(Some(config)) => resolved.effective = config,
-                Ok(None) => {}
-                Err(_) if key == TIERED => {}
-                Err(error) => {
-                    resolved.rejected.push(error.to_string());
-                    if key == POLICY || RETENTION_KEYS.contains(&key) || COMPACTION_KEYS.contains(&key) {
-                        continue;
+            if DEFAULTS.get(key) != Some(value) {
+                // A broker may accept values that this crate does not.
+                match resolved.effective.clone().with_pairs([(key, value.as_str())]) {
+                    Ok(config) => resolved.effective = config,
+                    Err(_) if key == TIERED => {}
+                    Err(error) => {
+                        resolved.rejected.push(error.to_string());
+                        if key == POLICY || RETENTION_KEYS.contains(&key) || COMPACTION_KEYS.contains(&key) {
+                            continue;
+                        }
                     }
                 }
             }
