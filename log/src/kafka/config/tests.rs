@@ -81,15 +81,7 @@ fn cleanup_policy_allows_a_space_after_the_comma() {
 }
 
 #[test]
-fn compression_levels_are_range_checked() {
-    for (key, value) in [
-        ("compression.gzip.level", "0"),
-        ("compression.gzip.level", "10"),
-        ("compression.lz4.level", "18"),
-        ("compression.zstd.level", "23"),
-    ] {
-        assert!(with(key, value).is_err(), "{key}={value}");
-    }
+fn gzip_level_can_be_the_librarys_default() {
     assert_eq!(with("compression.gzip.level", "-1").unwrap().compression_gzip_level, -1);
 }
 
@@ -137,6 +129,10 @@ fn invalid_values_are_rejected() {
         ("min.cleanable.dirty.ratio", "1.2"),
         ("min.cleanable.dirty.ratio", "NaN"),
         ("compression.gzip.level", "-2"),
+        ("compression.gzip.level", "0"),
+        ("compression.gzip.level", "10"),
+        ("compression.lz4.level", "18"),
+        ("compression.zstd.level", "23"),
         ("compression.lz4.level", "-1"),
         ("compression.lz4.level", "0"),
         ("compression.zstd.level", "-0.1"),
