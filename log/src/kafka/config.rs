@@ -211,9 +211,7 @@ impl LogConfig {
     /// Returns all keys that have a value, in the order of Kafka's documentation. [`LogConfig::from_pairs`]
     /// parses the result back into an equal configuration.
     pub fn to_pairs(&self) -> Vec<(&'static str, String)> {
-        let mut pairs = Vec::with_capacity(Self::KEYS.len());
-        self.clone().without_unset().print_into(&mut pairs);
-        pairs
+        self.pairs_where(|_| true)
     }
 
     /// Replaces [`UNSET`](Self::UNSET) with -1, once no other source can supply a limit. The keys still count as not set.
@@ -448,8 +446,12 @@ macro_rules! topic_keys {
             /// The names of all keys, in the order of Kafka's documentation.
             pub const KEYS: &'static [&'static str] = &[$($key),*];
 
-            fn print_into(&self, pairs: &mut Vec<(&'static str, String)>) {
-                $(if let Some(value) = self.$field.print() { pairs.push(($key, value)); })*
+            /// Works like [`to_pairs`](Self::to_pairs) for the keys that `selects` accepts.
+            fn pairs_where(&self, selects: impl Fn(&str) -> bool) -> Vec<(&'static str, String)> {
+                let config = self.clone().without_unset();
+                let mut pairs = Vec::new();
+                $(if selects($key) && let Some(value) = config.$field.print() { pairs.push(($key, value)); })*
+                pairs
             }
 
             /// Returns whether the field of `key` has changed since [`LogConfig::default`]. An assignment leaves no other trace.

@@ -230,8 +230,7 @@ impl ResolvedConfig {
                 self.missing.join(", ")
             ));
         }
-        for key in self.effective.explicit_settings().keys().filter(|key| UNUSED_KEYS.contains(&key.as_str()))
-        {
+        for key in UNUSED_KEYS.into_iter().filter(|key| self.effective.is_set(key)) {
             if self
                 .get(key)
                 .is_some_and(|(_, from)| from == ConfigOrigin::Directory || from >= ConfigOrigin::Log)
@@ -259,9 +258,8 @@ impl LogConfig {
 
     /// Returns the keys that the caller has set, except `remote.storage.enable`, which only a broker can set.
     pub(crate) fn explicit_settings(&self) -> Settings {
-        let mut settings = self.settings();
-        settings.retain(|key, _| key != TIERED && self.is_set(key));
-        settings
+        let pairs = self.pairs_where(|key| key != TIERED && self.is_set(key));
+        pairs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
     }
 }
 
