@@ -103,6 +103,12 @@ pub fn parse_dir_name(name: &str) -> Result<(TopicPartition, DirKind), DirNameEr
     Ok((TopicPartition::new(topic, partition), kind.unwrap_or(DirKind::Current)))
 }
 
+/// Returns whether the `name` of a current partition spells its number as kseg does, unlike `t-007` or `t-+7`.
+pub(crate) fn is_canonical(name: &str) -> bool {
+    let number = name.rsplit('-').next().unwrap_or_default();
+    number.bytes().all(|byte| byte.is_ascii_digit()) && (number == "0" || !number.starts_with('0'))
+}
+
 /// Whether `body` matches `(\S+)-(\S+)\.(\S+)` as a whole.
 fn has_unique_part(body: &str) -> bool {
     let blank = |byte: u8| matches!(byte, b' ' | b'\t' | b'\n' | 0x0b | 0x0c | b'\r');

@@ -29,7 +29,7 @@ use crate::files::config::topic_changes::{ChangeLog, REWRITE_MAX};
 use crate::files::config::topic_lines::TopicLines;
 use crate::files::config::topics_file::{TOPICS, Topic, Topics};
 use crate::kafka::topic_name::{
-    CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name, standalone_partition,
+    CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, is_canonical, parse_dir_name, standalone_partition,
 };
 use crate::own_files::{STATE, TOPIC_CHANGES, parent_of};
 
@@ -184,18 +184,15 @@ impl ConfigResolver {
         }
 
         for entry in entries.iter().filter(|entry| entry.kind == Kind::Dir) {
-            let Some(Ok((partition, DirKind::Current))) = entry.name.to_str().map(parse_dir_name) else {
-                continue;
-            };
+            let Some(name) = entry.name.to_str() else { continue };
+            let Ok((partition, DirKind::Current)) = parse_dir_name(name) else { continue };
             if check_topic_name(&partition.topic).is_err() {
                 continue;
             }
 
             // A standalone log such as `shard-01` is not the partition `shard-1`.
             let folder = dir.join(&entry.name);
-            if entry.name != *partition.to_string()
-                && matches!(backend.names().stat(&folder.join(STATE)), Ok(Some(_)))
-            {
+            if !is_canonical(name) && matches!(backend.names().stat(&folder.join(STATE)), Ok(Some(_))) {
                 continue;
             }
 
@@ -335,18 +332,18 @@ impl ConfigResolver {
     /// not create.
     #[doc(hidden)]
     pub fn is_broker_topic(&self, topic: &str) -> bool {
-        let mut ids = self.folder_ids.ids_of(topic);
+        let ids = || self.folder_ids.ids_of(topic);
         if let Some(local) = self.saved.local_topics.get(topic) {
-            return ids.any(|id| id.to_string() != *local);
+            return ids().any(|id| id.to_string() != *local);
         }
         if self.broker.present || self.saved.broker_topics.contains_key(topic) {
             return true;
         }
         if let Some(replicated) = self.saved.replicated_topics.get(topic) {
-            return self.listed_id(topic).is_none() && ids.any(|id| id.to_string() != *replicated);
+            return self.listed_id(topic).is_none() && ids().any(|id| id.to_string() != *replicated);
         }
         self.listed_id(topic).is_none()
-            && (ids.next().is_some() || TopicPartition::new(topic, 0).is_internal())
+            && (ids().next().is_some() || TopicPartition::new(topic, 0).is_internal())
     }
 
     /// Returns the problems found while reading the sources, such as a damaged metadata log.
@@ -365,26 +362,30 @@ impl ConfigResolver {
             return self.topic(topic).effective().clone();
         }
 
+        let none = Settings::new();
         let layers = [
-            self.saved.defaults.clone(),
-            self.defaults.clone(),
-            self.shared_folder_settings(topic).cloned().unwrap_or_default(),
-            self.topic_settings(topic, None),
-            self.overrides.clone(),
+            &self.saved.defaults,
+            &self.defaults,
+            self.shared_folder_settings(topic).unwrap_or(&none),
+            self.topics.0.get(topic).map_or(&none, |topic| &topic.config),
+            &self.overrides,
         ];
         if let Some((known, config)) = &self.latest
-            && *known == layers
+            && known.each_ref() == layers
         {
             return config.clone();
         }
 
         let config = self.topic(topic).effective().clone();
-        self.latest = Some((layers, config.clone()));
+        self.latest = Some((layers.map(Settings::clone), config.clone()));
         config
     }
 
     /// Returns the settings that every folder of `topic` has saved, if they are the same.
     fn shared_folder_settings(&self, topic: &str) -> Option<&Settings> {
+        if self.folder_settings.is_empty() {
+            return None;
+        }
         let of_folder = |index| self.folder_settings.get(&TopicPartition::new(topic, index));
         let mut all = self.folder_ids.indexes_of(topic).map(of_folder);
 
@@ -529,8 +530,10 @@ impl ConfigResolver {
         let mut topic = self.topics.0.get(name)?.clone();
         // A folder with another id than the required one is damaged, and does not open.
         let is_damaged =
-            self.required_id(name).is_some_and(|id| self.folder_ids.ids_of(name).any(|found| found != id));
-        if let Some(state) = self.topic_state(name).filter(|_| !is_damaged) {
+            || self.required_id(name).is_some_and(|id| self.folder_ids.ids_of(name).any(|found| found != id));
+        if let Some(state) = self.topic_state(name)
+            && !is_damaged()
+        {
             topic.id = self.folder_ids.first_id(name).map_or(topic.id, |(_, id)| id);
             topic.config = self.topic_settings(name, Some(&state));
         }

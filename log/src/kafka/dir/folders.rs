@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 use crate::files::dir_lock::LOCK;
 use crate::files::offset_checkpoint::{CHECKPOINTS, OffsetCheckpoint};
 use crate::kafka::topic_name::{
-    CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name,
+    CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, is_canonical, parse_dir_name,
 };
 use crate::own_files::{self, Place};
 
@@ -76,7 +76,7 @@ impl DirInner {
     pub(super) fn canonical_folders(&self, entries: &[Entry]) -> Vec<(String, TopicPartition, DirKind)> {
         let mut folders = Vec::new();
         for (name, partition, kind) in entries.iter().filter_map(parse_folder) {
-            if has_canonical_name(name, &partition, kind) && !self.standalone.hides(name) {
+            if has_canonical_name(name, kind) && !self.standalone.hides(name) {
                 folders.push((name.to_owned(), partition, kind));
             }
         }
@@ -89,10 +89,13 @@ impl DirInner {
         let names = self.options.backend.names();
         let mut renamed = false;
         for (name, partition, kind) in entries.iter().filter_map(parse_folder) {
-            let folder = self.folder(&partition);
-            let is_misnamed = !has_canonical_name(name, &partition, kind) && !self.standalone.contains(name);
-            if is_misnamed && names.stat(&folder)?.is_none() {
-                move_partition_folder(&*self.options.backend, &self.path.join(name), &folder)?;
+            let is_misnamed = !has_canonical_name(name, kind) && !self.standalone.contains(name);
+            if is_misnamed && !self.exists(&partition)? {
+                move_partition_folder(
+                    &*self.options.backend,
+                    &self.path.join(name),
+                    &self.folder(&partition),
+                )?;
                 info!(dir = %self.path.display(), name, to = %partition, "renamed partition directory to its canonical name");
                 renamed = true;
             }
@@ -281,9 +284,7 @@ pub(super) fn unknown_names(entries: &[Entry]) -> Vec<String> {
     let mut unknown = Vec::new();
     for entry in entries {
         let name = entry.name.to_string_lossy().into_owned();
-        let partitions = || {
-            parse_dir_name(&name).is_ok_and(|(partition, kind)| has_canonical_name(&name, &partition, kind))
-        };
+        let partitions = || parse_dir_name(&name).is_ok_and(|(_, kind)| has_canonical_name(&name, kind));
         let known = is_known_name(&name) || (entry.kind == Kind::Dir && partitions());
         if !known {
             unknown.push(name);
@@ -301,6 +302,6 @@ pub(super) fn has_partitions(entries: &[Entry]) -> bool {
 }
 
 /// Returns false for a current partition directory that is not named exactly `<topic>-<partition>`.
-fn has_canonical_name(name: &str, partition: &TopicPartition, kind: DirKind) -> bool {
-    kind != DirKind::Current || *name == partition.to_string()
+fn has_canonical_name(name: &str, kind: DirKind) -> bool {
+    kind != DirKind::Current || is_canonical(name)
 }
