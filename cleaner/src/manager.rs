@@ -117,7 +117,7 @@ pub struct Manager {
 struct Shared {
     logs: BTreeMap<TopicPartition, ManagedLog>,
     /// Unregistered partitions whose checkpoint entries are preserved.
-    absent: BTreeSet<(PathBuf, TopicPartition)>,
+    absent: BTreeMap<PathBuf, BTreeSet<TopicPartition>>,
     /// Logs handed over by their directory rather than by [`Manager::add`]. They are released when it detaches.
     attached: BTreeSet<TopicPartition>,
     running_threads: usize,
@@ -205,7 +205,7 @@ impl Manager {
             monotonic,
             shared: Mutex::new(Shared {
                 logs: BTreeMap::new(),
-                absent: BTreeSet::new(),
+                absent: BTreeMap::new(),
                 attached: BTreeSet::new(),
                 running_threads: 0,
                 driven_by_caller: false,
@@ -403,7 +403,9 @@ impl Shared {
     fn add(&mut self, dir: &Path, log: Arc<Log>) -> Result<()> {
         self.checkpoints.anchor(dir, log.dir_anchor());
         self.checkpoints.add(dir, log.config().cleanup_policy.compact)?;
-        self.absent.remove(&(dir.to_path_buf(), log.partition().clone()));
+        if let Some(absent) = self.absent.get_mut(dir) {
+            absent.remove(log.partition());
+        }
         self.logs.insert(log.partition().clone(), ManagedLog { log, dir: dir.to_path_buf() });
         Ok(())
     }
@@ -454,7 +456,7 @@ impl Shared {
         let Shared { logs, absent, checkpoints, .. } = self;
         let there = |p: &TopicPartition| {
             logs.get(p).is_some_and(|managed| managed.dir == dir)
-                || (!absent.is_empty() && absent.contains(&(dir.to_path_buf(), p.clone())))
+                || absent.get(dir).is_some_and(|absent| absent.contains(p))
         };
         checkpoints.update(dir, there, set.map(|offset| (partition, offset)), remove)
     }

@@ -20,10 +20,8 @@ impl Compaction for Manager {
 
     fn attached(&self, dir: &Path, partitions: &[TopicPartition]) {
         // A write of the checkpoint file drops the entries of other unregistered partitions that have no folder.
-        let mut shared = self.shared.lock();
-        for partition in partitions {
-            shared.absent.insert((dir.to_path_buf(), partition.clone()));
-        }
+        let mut added = partitions.iter().cloned().collect();
+        self.shared.lock().absent.entry(dir.to_path_buf()).or_default().append(&mut added);
     }
 
     fn opened(&self, dir: &Path, log: &Arc<Log>) -> kseg_log::Result<()> {
@@ -48,7 +46,7 @@ impl Compaction for Manager {
             let released = self.while_paused(&partition, || {
                 let mut shared = self.shared.lock();
                 shared.attached.remove(&partition);
-                shared.absent.insert((dir.to_path_buf(), partition.clone()));
+                shared.absent.entry(dir.to_path_buf()).or_default().insert(partition.clone());
                 Ok(shared.logs.remove(&partition))
             });
             if let Err(error) = released {

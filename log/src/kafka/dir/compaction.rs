@@ -2,6 +2,7 @@
 //!
 //! It is a trait, so that this crate does not depend on `kseg-cleaner`.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::path::Path;
 use std::sync::Arc;
@@ -103,7 +104,11 @@ impl LogDir {
         let Some(compaction) = compaction else { return };
         let attached = dir.known_partitions().and_then(|partitions| {
             compaction.attached(&dir.path, &partitions);
-            partitions.iter().try_for_each(|partition| {
+
+            // An open that starts later finds the cleaner, and a running one leaves `opening` only after it has entered `logs`.
+            let mut opened = BTreeSet::from_iter(dir.opening.lock().keys().cloned());
+            opened.extend(dir.logs.lock().keys().cloned());
+            opened.iter().try_for_each(|partition| {
                 dir.with_partition_lock(partition, || {
                     let log = dir.logs.lock().get(partition).cloned();
                     log.map_or(Ok(()), |log| compaction.opened(&dir.path, &log))
