@@ -225,6 +225,33 @@ fn a_new_topic_stays_within_its_budget() {
 }
 
 #[test]
+fn a_checkpoint_syncs_only_the_changed_segments() {
+    const CHANGED: u32 = 10;
+
+    let runs = trace(|folder| {
+        let store = Store::builder().maintenance_interval(Duration::MAX).open(folder.join("store")).unwrap();
+        let topic = store.topic_with("events", TopicConfig::new().partitions(4 * CHANGED)).unwrap();
+        let append = |count| {
+            for index in 0..count {
+                topic.partition(index).unwrap().append(Record::new(VALUE)).unwrap().wait().unwrap();
+            }
+        };
+        append(4 * CHANGED);
+        store.flush_to_segments().unwrap();
+
+        append(CHANGED);
+        counted(|| store.flush_to_segments().unwrap());
+        store.close().unwrap();
+    });
+    let Some(mut calls) = runs.map(shortest) else { return };
+
+    calls.0.retain(|call| call.contains("/events-"));
+    assert_eq!(calls.syncs(), CHANGED as usize, "{}", calls.0.join("\n"));
+    calls.0.retain(|call| call.contains(".log>"));
+    assert_eq!(calls.syncs(), CHANGED as usize);
+}
+
+#[test]
 fn a_roll_stays_within_its_budget() {
     const ROLLS: usize = 200;
     const APPENDS: usize = 4;
