@@ -22,7 +22,7 @@ pub mod inspect {
     pub use crate::inspect::read_only::hints::IndexEntry;
     pub use crate::inspect::read_only::image::{
         BACKUP_NOTICE, end_after_damage, find_batch, find_batch_in, gap_at_start, is_unfinished_backup,
-        journal_version, judge_gap, layout, topic_id, valid_end,
+        journal_version, judge_gap, layout,
     };
     pub use crate::inspect::read_only::journal::{Backlog, only_in_journal};
     pub use crate::inspect::read_only::layout::SegmentFile;

@@ -14,7 +14,7 @@ use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::directory::CLUSTER_METADATA_TOPIC;
 use kseg_log::internal::cluster::ClusterMetadata;
 use kseg_log::internal::files::OffsetCheckpoint;
-use kseg_log::internal::inspect::topic_id;
+use kseg_log::internal::files::read_topic_id;
 use kseg_store::internal::{Cut, Directory, Failure, Listing, Source, Span, TopicEntry};
 use kseg_store::{Backend, Error, Result};
 
@@ -109,7 +109,8 @@ impl Broker {
         if self.list(&partition, Uuid::ZERO)?.segments.is_empty() {
             return Ok(());
         }
-        let id = topic_id(self.backend(), &self.path().join(partition.to_string())).map_err(Error::from)?;
+        let id =
+            read_topic_id(self.backend(), &self.path().join(partition.to_string())).map_err(Error::from)?;
         let entry = TopicEntry {
             id: id.unwrap_or(Uuid::ZERO),
             partitions: 1,

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kseg_io_backends::StdBackend;
-use kseg_log::internal::inspect::topic_id;
+use kseg_log::internal::files::read_topic_id;
 use kseg_log::internal::own_files::deletion_marker;
 use kseg_store::{ErrorKind, Record, Store, TopicConfig};
 use tempfile::TempDir;
@@ -150,7 +150,7 @@ fn a_deleted_topic_is_not_missing() {
 #[test]
 fn a_topic_whose_deletion_was_interrupted_is_gone() {
     let (dir, root) = closed_store();
-    let id = topic_id(&StdBackend::new(), &root.join("events-0")).unwrap().unwrap();
+    let id = read_topic_id(&StdBackend::new(), &root.join("events-0")).unwrap().unwrap();
     fs::write(root.join(deletion_marker::name("events", id)), "").unwrap();
 
     // `clean status` lists the folders that exist.

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use kseg_format::TopicPartition;
 use kseg_io_backends::{Entry, Kind};
 use kseg_log::directory::{DirKind, check_topic_name, parse_dir_name};
-use kseg_log::internal::inspect::{DirSnapshot, FolderState, has_own_checkpoint, topic_id};
+use kseg_log::internal::files::read_topic_id;
+use kseg_log::internal::inspect::{DirSnapshot, FolderState, has_own_checkpoint};
 use kseg_log::internal::own_files::{self, JOURNAL_PREFIX, Place, ROLLING_CHECKPOINT, STATE};
 use kseg_log::kseg_segment::{FileKind, parse_file_name};
 
@@ -71,7 +72,7 @@ pub(super) fn check(
 /// Returns whether the folder of `partition` has a log that the directory has neither created nor deleted.
 fn is_foreign(backend: &dyn Backend, root: &Path, partition: &TopicPartition) -> Result<bool> {
     let folder = root.join(partition.to_string());
-    let id = topic_id(backend, &folder).ok();
+    let id = read_topic_id(backend, &folder).ok();
 
     // A partition has no records until its topic lists it, so the folder is examined first.
     let is_log = || -> Result<bool> {
@@ -93,7 +94,7 @@ fn is_foreign(backend: &dyn Backend, root: &Path, partition: &TopicPartition) ->
     }
 
     // A deletion may have finished before the snapshot.
-    Ok(is_log()? && topic_id(backend, &folder).ok() == id)
+    Ok(is_log()? && read_topic_id(backend, &folder).ok() == id)
 }
 
 /// Adds `folder` to `logs` if it is a log, and otherwise the logs in it.

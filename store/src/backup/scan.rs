@@ -20,10 +20,10 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, Kind, OpenHow, RawFile, wait_all};
 use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::directory::{DirKind, check_topic_name, parse_dir_name};
-use kseg_log::internal::files::OffsetCheckpoint;
+use kseg_log::internal::files::{OffsetCheckpoint, read_topic_id};
 use kseg_log::internal::inspect;
 use kseg_log::internal::inspect::{
-    Backlog, DirSnapshot, Folder, FolderStamps, FolderState, JournalView, SegmentFile,
+    Backlog, DirSnapshot, Folder, FolderStamps, FolderState, JournalView, SegmentFile, ValidEnd,
 };
 use kseg_log::read::ReadError;
 
@@ -175,7 +175,7 @@ impl Directory {
     /// Returns the topic id in `folder`, or zero if it has none.
     fn folder_id(&self, folder: &Path) -> Result<Uuid> {
         if !self.accepts_damage {
-            return Ok(inspect::topic_id(&*self.backend, folder)?.unwrap_or(Uuid::ZERO));
+            return Ok(read_topic_id(&*self.backend, folder)?.unwrap_or(Uuid::ZERO));
         }
 
         // An archive would take a topic with a damaged id for a new one, and the archived one for missing.
@@ -210,8 +210,9 @@ impl Directory {
     pub fn end(&self, partition: &TopicPartition, intact: Offset) -> Result<Offset, Failure> {
         let (start, segments) = self.layout(partition)?;
         let Some(active) = segments.last() else { return Ok(start) };
-        let end = inspect::valid_end(&*self.backend, active, intact).map_err(Failure::of_source)?;
-        Ok(end.max(start))
+        let file = self.backend.open(&active.path, OpenHow::Read).map_err(Failure::of_source)?;
+        let end = ValidEnd::find(&*self.backend, file, active, intact).map_err(Failure::of_source)?;
+        Ok(end.offset.max(start))
     }
 
     /// Returns the offset after the valid batches that follow damage at `end` in the active segment, or else `end`.
@@ -449,7 +450,7 @@ fn repeat<T>(tries: u32, mut step: impl FnMut() -> Result<T, Failure>) -> Result
 
 /// Fails if `folder` belongs to another topic than `id`.
 pub(super) fn check_id(backend: &dyn Backend, folder: &Path, id: Uuid) -> Result<(), Failure> {
-    let found = inspect::topic_id(backend, folder).map_err(Error::from)?;
+    let found = read_topic_id(backend, folder).map_err(Error::from)?;
     if id != Uuid::ZERO && found.is_some_and(|found| found != id) {
         return Err(Failure::Changed(folder.to_owned()));
     }

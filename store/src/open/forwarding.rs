@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kseg_io_backends::internal::FileLimit;
 use kseg_log::TopicPartition;
-use kseg_log::internal::inspect;
+use kseg_log::internal::files::read_topic_id;
 use kseg_log::internal::inspect::DirSnapshot;
 use kseg_log::internal::own_files::FORWARDED;
 
@@ -104,13 +104,12 @@ impl ReadOnlyStore {
         table.extend(Overflow::read(self.backend.clone(), &self.path)?);
 
         // A partition keeps its positions while its folder or its id is lost.
-        let id_of = |topic: &str, partition: &ReadOnlyPartition| match inspect::topic_id(
-            &*self.backend,
-            &partition.path,
-        ) {
-            Ok(None) => snapshot.topics().map(|topics| topics.get(topic).map(|entry| entry.id)),
-            stored => stored,
-        };
+        let id_of =
+            |topic: &str, partition: &ReadOnlyPartition| match read_topic_id(&*self.backend, &partition.path)
+            {
+                Ok(None) => snapshot.topics().map(|topics| topics.get(topic).map(|entry| entry.id)),
+                stored => stored,
+            };
 
         let mut positions = Positions::new();
         for (key, position) in table {

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 
 use kseg_io_backends::Backend;
 use kseg_log::directory::{DirContents, DirKind, Uuid};
+use kseg_log::internal::files::read_topic_id;
 use kseg_log::internal::inspect;
 use kseg_log::internal::inspect::{DirSnapshot, Folder, FolderState, Offloaded, ReadCache, open_cached};
 use kseg_log::{LogDir, LogReader, Offset};
@@ -70,7 +71,7 @@ impl ReadOnlyStore {
         partitions.sort_by_key(ReadOnlyPartition::index);
         for partition in &mut partitions {
             // A read reports a failure here.
-            partition.topic_id = inspect::topic_id(&*self.backend, &partition.path).ok().flatten();
+            partition.topic_id = read_topic_id(&*self.backend, &partition.path).ok().flatten();
         }
         Ok(ReadOnlyTopic { name: name.to_owned(), partitions })
     }

@@ -5,13 +5,12 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::{BatchHeader, Offset, Uuid};
+use kseg_format::{BatchHeader, Offset};
 use kseg_io_backends::{Backend, IoError, OpenHow, RawFile, Verdict};
 
 use super::event::{ReadWarning, Result};
 use super::file::BufferedFile;
 use super::gaps;
-use super::growth::ValidEnd;
 use super::hints::seek_offset;
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
@@ -37,11 +36,6 @@ pub fn is_unfinished_backup(backend: &dyn Backend, root: &Path) -> Result<bool, 
     }
 }
 
-/// Returns the topic id in a partition's folder, if it has one.
-pub fn topic_id(backend: &dyn Backend, folder: &Path) -> Result<Option<Uuid>, Error> {
-    crate::files::partition_metadata::read_topic_id(backend, folder)
-}
-
 /// Returns the log start offset and the segments that recovery would keep.
 pub fn layout(backend: &Arc<dyn Backend>, folder: &Path) -> Result<(Offset, Vec<SegmentFile>)> {
     let layout = Layout::default().reload(&Partition::new(folder, backend.clone()))?;
@@ -50,12 +44,6 @@ pub fn layout(backend: &Arc<dyn Backend>, folder: &Path) -> Result<(Offset, Vec<
         return Err(super::ReadError::Log(Error::Metadata { path: folder.to_owned(), cause }));
     }
     Ok((layout.start(), layout.segments.clone()))
-}
-
-/// Returns the offset after the leading valid batches of `segment`. Trusts the records below `intact`.
-pub fn valid_end(backend: &dyn Backend, segment: &SegmentFile, intact: Offset) -> Result<Offset, IoError> {
-    let file = backend.open(&segment.path, OpenHow::Read)?;
-    Ok(ValidEnd::find(backend, file, segment, intact)?.offset)
 }
 
 /// Returns the offset after the last valid batch of `segment` that follows `end`, even if damage precedes it.

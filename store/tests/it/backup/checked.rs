@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kseg_io_backends::internal::env;
 use kseg_io_backends::{Backend, Loss, PowerLoss};
-use kseg_log::internal::inspect;
+use kseg_log::internal::files::read_topic_id;
 use kseg_store::Store;
 use kseg_store::internal::positions_file;
 
@@ -23,7 +23,7 @@ fn untidy_backup(has_positions_topic: bool) -> Arc<PowerLoss> {
     if has_positions_topic {
         events.save_position(CONSUMER, 1).unwrap();
     }
-    let id = inspect::topic_id(&*disk, "/store/events-0".as_ref()).unwrap().unwrap();
+    let id = read_topic_id(&*disk, "/store/events-0".as_ref()).unwrap().unwrap();
     store.close().unwrap();
 
     let positions = [("events", CONSUMER, 2), ("events", "ahead", 9), ("deleted", CONSUMER, 1)];
