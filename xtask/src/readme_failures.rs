@@ -11,7 +11,7 @@ use std::sync::Arc;
 use kseg_io_backends::{Backend, Kind, Loss, PowerLoss};
 use kseg_log::LogDir;
 use kseg_log::directory::DirContents;
-use kseg_repair::internal::unattended::repair_store;
+use kseg_repair::internal::unattended::{Accept, repair_store};
 use kseg_repair::{StepKind, Verifier};
 
 use crate::test_sample::points;
@@ -214,7 +214,8 @@ fn verify_and_repair(disk: &Arc<PowerLoss>, path: &Path, case: &str) -> bool {
     };
     assert!(!verify().is_healthy(), "{case}: {:?}", verify());
 
-    let steps = repair_store(disk.clone(), path, false).expect(case);
+    let mut steps = Vec::new();
+    repair_store(disk.clone(), path, Accept::All, &mut steps).expect(case);
     assert!(verify().is_healthy(), "{case}: {:?}", verify());
     steps.iter().any(|step| step.kind == StepKind::Lost)
 }

@@ -3,7 +3,7 @@
 //! | The damage is in | Use |
 //! |---|---|
 //! | A store that does not open | [`repair_store`] |
-//! | A plain copy of a running store | [`repair_store_into`] with [`Accept::NewestOnly`] |
+//! | A plain copy of a running store | [`repair_store`] with [`Accept::NewestOnly`] |
 //! | A partition that a running store cannot open | [`repair_unopened`] |
 //! | A partition whose repair does not fit on the disk | [`SURVEYOR`] leaves it to [`KnownDamage`] |
 //! | The journal or one of its partitions, on a full disk | [`SURVEYOR`] |
@@ -82,16 +82,9 @@ pub enum Accept {
 
 /// Repairs the closed store at `path`. The backend must use buffered I/O.
 ///
-/// Unless it `is_unattended`, the repair saves whole segments, as `kseg repair` does.
-pub fn repair_store(backend: Arc<dyn Backend>, path: &Path, is_unattended: bool) -> Result<Vec<Step>> {
-    let accept = if is_unattended { Accept::Unattended } else { Accept::All };
-    let mut steps = Vec::new();
-    repair_store_into(backend, path, accept, &mut steps)?;
-    Ok(steps)
-}
-
-/// Works like [`repair_store`], and adds to `steps` even if it fails. Some of those steps may then be unfinished.
-pub fn repair_store_into(
+/// Except with [`Accept::Unattended`], the repair saves whole segments, as `kseg repair` does. It adds to `steps` even if it fails. Some
+/// of those steps may then be unfinished.
+pub fn repair_store(
     backend: Arc<dyn Backend>,
     path: &Path,
     accept: Accept,

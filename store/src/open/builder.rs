@@ -16,7 +16,7 @@ use kseg_log::internal::own_files::{BACKUP_MANIFEST, RESTORE_STAGING, STORE_ID};
 use kseg_log::internal::store::StoreDir;
 use kseg_log::runtime::{Scheduler, ThreadScheduler};
 use kseg_log::{LogConfig, LogDir, LogDirOptions};
-use kseg_repair::internal::unattended::{Accept, SURVEYOR, repair_store_into};
+use kseg_repair::internal::unattended::{Accept, SURVEYOR, repair_store};
 
 use crate::handles::store::Shared;
 use crate::open::{import, recovery};
@@ -274,7 +274,7 @@ impl StoreBuilder {
 
         let mut steps = Vec::new();
         let accept = if self.limits.self_repair { Accept::Unattended } else { Accept::NewestOnly };
-        let repaired = repair_store_into(backend, path, accept, &mut steps).map_err(Error::from);
+        let repaired = repair_store(backend, path, accept, &mut steps).map_err(Error::from);
 
         let mut warnings = vec![cause];
         warnings.extend(describe(&steps));

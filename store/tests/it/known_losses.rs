@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use kseg_format::Batches;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Kind, Loss, PowerLoss};
-use kseg_repair::internal::unattended::repair_store;
+use kseg_repair::internal::unattended::{Accept, repair_store};
 use kseg_repair::{Severity, Verifier};
 use kseg_store::{ErrorKind, Partition, Record, Store, TopicConfig};
 
@@ -107,7 +107,7 @@ fn assert_refused_until_accepted(disk: &Arc<PowerLoss>, kept: u64) {
 
     let copy = || Arc::new(disk.after(Loss::Nothing));
     let repaired = copy();
-    repair_store(repaired.clone(), root, false).unwrap();
+    repair_store(repaired.clone(), root, Accept::All, &mut Vec::new()).unwrap();
     for options in [builder(repaired), builder(copy()).self_repair(true)] {
         let store = options.open(root).unwrap();
         assert_eq!(offsets(&events(&store)), Vec::from_iter(0..kept));
@@ -376,7 +376,7 @@ fn a_moved_store_is_refused_after_any_other_loss() {
                 assert!(error.to_string().contains("kseg repair"), "case {index}: {error}");
             }
 
-            repair_store(disk.clone(), "/copy".as_ref(), false).unwrap();
+            repair_store(disk.clone(), "/copy".as_ref(), Accept::All, &mut Vec::new()).unwrap();
             let store = builder(disk).open("/copy").unwrap();
             assert_eq!(events(&store).end_offset(), 25 + journalled, "case {index}");
         }

@@ -9,7 +9,7 @@ use fastrand::Rng;
 use kseg_io_backends::internal::env;
 use kseg_io_backends::internal::env::{JoinHandle, simulation};
 use kseg_io_backends::{Backend, IoError, Kind, Loss, PowerLoss};
-use kseg_repair::internal::unattended::repair_store;
+use kseg_repair::internal::unattended::{Accept, repair_store};
 use kseg_repair::{Finding, Problem, Severity, StepKind, Verifier};
 use kseg_store::{Error, ErrorKind, ReadOnlyStore, Record, Store, StoreBuilder};
 
@@ -407,7 +407,8 @@ pub(crate) fn verify(backend: &dyn Backend) -> Checked {
 /// Repairs a copy, and returns whether it had lost a folder, the journal, or records that others follow.
 fn repair_copy(disk: &Arc<PowerLoss>, path: &str) -> Result<bool, kseg_log::Error> {
     let before = files(&**disk, Path::new(path))?;
-    let steps = repair_store(disk.clone(), Path::new(path), false)?;
+    let mut steps = Vec::new();
+    repair_store(disk.clone(), Path::new(path), Accept::All, &mut steps)?;
     let after = files(&**disk, Path::new(path))?;
     let is_segment = |file: &Path| file.extension().is_some_and(|ending| ending == "log");
 

@@ -1,6 +1,6 @@
 //! Plain copies that have caught a compaction.
 
-use kseg_repair::internal::unattended::repair_store;
+use kseg_repair::internal::unattended::{Accept, repair_store};
 use kseg_repair::{StepKind, Verifier};
 
 use super::*;
@@ -38,7 +38,8 @@ fn a_copy_with_a_merged_segment_and_its_input_opens_whole() {
             let copy = killed(&disk);
             early[..count].iter().for_each(|(path, bytes)| copy.names().replace(path, bytes).unwrap());
             if mode == "repair" {
-                let steps = repair_store(copy.clone(), ROOT.as_ref(), false).unwrap();
+                let mut steps = Vec::new();
+                repair_store(copy.clone(), ROOT.as_ref(), Accept::All, &mut steps).unwrap();
                 assert!(steps.iter().all(|step| step.kind != StepKind::Refused), "{steps:?}");
             }
 
