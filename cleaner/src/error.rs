@@ -14,7 +14,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A log operation failed. See [`Log::replace_segments`](kseg_log::Log::replace_segments) for the state
+    /// A log operation failed. See [`Rewrite::replace_segments`](kseg_log::internal::cleanup::Rewrite::replace_segments) for the state
     /// after a failed swap.
     #[error(transparent)]
     Log(#[from] kseg_log::Error),

@@ -275,9 +275,9 @@ fn swap(log: &Log) -> kseg_log::Result<bool> {
     if old.is_empty() {
         return Ok(false);
     }
-    let into = log.begin_replacement(Offset::ZERO)?;
+    let into = log.begin_rewrite()?.begin_replacement(Offset::ZERO)?;
     into.append(Offset::new(1), batch(1)).expect("an append");
-    log.replace_segments(&old, &[into.finish(None).expect("finished")]).map(|()| true)
+    log.begin_rewrite()?.replace_segments(&old, &[into.finish(None).expect("finished")]).map(|()| true)
 }
 
 #[test]
@@ -341,9 +341,12 @@ fn committed_read_model(remove: fn(&Log)) {
 fn a_committed_read_keeps_its_aborts_during_a_swap() {
     committed_read_model(|log| {
         let (old, _) = log.sealed_segments().expect("a list");
-        let into = log.begin_replacement(Offset::ZERO).expect("a replacement");
+        let into = log.begin_rewrite().unwrap().begin_replacement(Offset::ZERO).expect("a replacement");
         into.append(Offset::new(2), batch(2)).expect("an append");
-        log.replace_segments(&old, &[into.finish(None).expect("finished")]).expect("a swap");
+        log.begin_rewrite()
+            .unwrap()
+            .replace_segments(&old, &[into.finish(None).expect("finished")])
+            .expect("a swap");
     });
 }
 

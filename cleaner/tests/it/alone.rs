@@ -62,7 +62,7 @@ fn a_second_round_is_refused() {
         fn check(&self) -> kseg_cleaner::Result<()> {
             let second = cleaner().compact(self.0, None, &Unhindered);
             assert!(matches!(second, Err(Error::Log(kseg_log::Error::Busy { .. }))), "{second:?}");
-            assert!(matches!(self.0.remove_unfinished_replacements(), Err(kseg_log::Error::Busy { .. })));
+            assert!(matches!(self.0.begin_rewrite(), Err(kseg_log::Error::Busy { .. })));
             Ok(())
         }
 

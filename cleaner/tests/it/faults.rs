@@ -87,8 +87,8 @@ fn fault_at_any_call(parallel: bool) {
                 assert!(!error.is_abort() && error.io().is_some(), "{call:?} {nth}: {error}");
             }
             // If the log is writable, the next round completes. Otherwise reopening recovers it.
-            if fixture.log.begin_replacement(kseg_format::Offset::ZERO).is_ok() {
-                fixture.log.remove_unfinished_replacements().unwrap();
+            if fixture.log.begin_rewrite().unwrap().begin_replacement(kseg_format::Offset::ZERO).is_ok() {
+                fixture.log.begin_rewrite().unwrap().remove_unfinished_replacements().unwrap();
                 fixture.round(0, NOW).unwrap_or_else(|e| panic!("{call:?} {nth}: {e}"));
             } else {
                 fenced += 1;

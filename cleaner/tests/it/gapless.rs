@@ -203,9 +203,9 @@ fn existing_segments_without_records_join_the_next_one() {
             .finish_empty(&mut batch, base_offset, None)
             .unwrap();
 
-        let empty = log.begin_replacement(base_offset).unwrap();
+        let empty = log.begin_rewrite().unwrap().begin_replacement(base_offset).unwrap();
         empty.append(base_offset, batch.freeze()).unwrap();
-        log.replace_segments(&[sealed], &[empty.finish(None).unwrap()]).unwrap();
+        log.begin_rewrite().unwrap().replace_segments(&[sealed], &[empty.finish(None).unwrap()]).unwrap();
     }
 
     assert_eq!(bases_after_compaction(&log), [0]);

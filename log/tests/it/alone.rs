@@ -113,12 +113,16 @@ fn a_replacement_whose_files_another_has_taken_is_refused() {
     log.roll(None).unwrap();
     let (old, _) = log.sealed_segments().unwrap();
 
-    let unfinished = log.begin_replacement(Offset::ZERO).unwrap();
-    let finished = log.begin_replacement(Offset::ZERO).unwrap().finish(None).unwrap();
-    log.begin_replacement(Offset::ZERO).unwrap().finish(None).unwrap();
+    let unfinished = log.begin_rewrite().unwrap().begin_replacement(Offset::ZERO).unwrap();
+    let finished =
+        log.begin_rewrite().unwrap().begin_replacement(Offset::ZERO).unwrap().finish(None).unwrap();
+    log.begin_rewrite().unwrap().begin_replacement(Offset::ZERO).unwrap().finish(None).unwrap();
 
     assert!(unfinished.finish(None).is_err());
-    assert!(matches!(log.replace_segments(&old, &[finished]), Err(Error::Replaced { .. })));
+    assert!(matches!(
+        log.begin_rewrite().unwrap().replace_segments(&old, &[finished]),
+        Err(Error::Replaced { .. })
+    ));
     assert_eq!(offsets(&log), [0, 1, 2]);
 }
 

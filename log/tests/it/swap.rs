@@ -38,7 +38,7 @@ fn fill(log: &Log) {
 /// All sealed segments, and one that has the batches with even offsets and an aborted transaction.
 fn compacted(log: &Log) -> kseg_log::Result<(Vec<SealedSegment>, Finished)> {
     let (sealed, active) = log.sealed_segments()?;
-    let mut into = log.begin_replacement(sealed[0].base_offset())?;
+    let mut into = log.begin_rewrite()?.begin_replacement(sealed[0].base_offset())?;
     let wrapped = |source| Error::Segment { dir: log.dir().to_path_buf(), source };
     for segment in &sealed {
         let bytes = segment.segment().region_from(None).map_err(wrapped)?.to_bytes()?;
@@ -69,7 +69,7 @@ fn entry() -> AbortedTransaction {
 
 fn swap(log: &Log) -> kseg_log::Result<()> {
     let (sealed, finished) = compacted(log)?;
-    log.replace_segments(&sealed, &[finished])
+    log.begin_rewrite()?.replace_segments(&sealed, &[finished])
 }
 
 /// The offsets that can be read.
@@ -134,7 +134,7 @@ fn swap_is_rejected_after_a_truncation() {
     log.truncate_to(Offset::new(4)).expect("a truncation");
     lead(&log, 1, 7777, 100);
     log.update_high_watermark(log.log_end_offset());
-    let refused = log.replace_segments(&sealed, &[finished]).expect_err("refused");
+    let refused = log.begin_rewrite().unwrap().replace_segments(&sealed, &[finished]).expect_err("refused");
     assert!(matches!(refused, Error::Replaced { .. }), "{refused}");
     assert_eq!(readable(&log), [0, 1, 2, 3, 4]);
     assert!(leftovers(&bench).iter().all(|name| !name.contains(".cleaned") && !name.contains(".swap")));
@@ -143,7 +143,7 @@ fn swap_is_rejected_after_a_truncation() {
     let (sealed, finished) = compacted(&log).expect("a replacement");
     log.truncate_fully_and_start_at(Offset::ZERO, None).expect("a truncation");
     fill(&log);
-    log.replace_segments(&sealed, &[finished]).expect_err("refused");
+    log.begin_rewrite().unwrap().replace_segments(&sealed, &[finished]).expect_err("refused");
     assert_eq!(readable(&log), BEFORE);
 }
 
@@ -171,7 +171,9 @@ fn swap_syncs_do_not_block_appends_rolls_or_reads() {
     let mut syncs = 0;
     std::thread::scope(|scope| {
         let swap = std::thread::Builder::new().name("swap".to_owned());
-        let swap = swap.spawn_scoped(scope, || log.replace_segments(&sealed, &[finished])).expect("a thread");
+        let swap = swap
+            .spawn_scoped(scope, || log.begin_rewrite().unwrap().replace_segments(&sealed, &[finished]))
+            .expect("a thread");
         while !swap.is_finished() {
             if at_sync.recv_timeout(Duration::from_millis(10)).is_err() {
                 continue;
@@ -202,11 +204,15 @@ fn a_new_segment_outside_the_old_ones_is_refused() {
     let log = filled(&bench);
     let (sealed, finished) = compacted(&log).expect("a replacement");
     for old in [&[], &sealed[1..]] {
-        let refused = log.replace_segments(old, std::slice::from_ref(&finished)).expect_err("refused");
+        let refused = log
+            .begin_rewrite()
+            .unwrap()
+            .replace_segments(old, std::slice::from_ref(&finished))
+            .expect_err("refused");
         assert!(matches!(refused, Error::InvalidArgument { .. }), "{refused}");
     }
     assert_eq!(readable(&log), BEFORE);
-    log.replace_segments(&sealed, &[finished]).expect("a swap");
+    log.begin_rewrite().unwrap().replace_segments(&sealed, &[finished]).expect("a swap");
     assert_eq!(readable(&log), AFTER);
 }
 
@@ -217,7 +223,7 @@ fn swap_skips_segments_deleted_by_retention() {
     let (sealed, finished) = compacted(&log).expect("a replacement");
     log.increment_log_start_offset(Offset::new(9)).expect("moved");
     assert_eq!(log.delete_old_segments().expect("retention").deleted, 3);
-    log.replace_segments(&sealed, &[finished]).expect("a swap");
+    log.begin_rewrite().unwrap().replace_segments(&sealed, &[finished]).expect("a swap");
     assert_eq!((bases(&log), readable(&log)), (vec![0, 9], vec![9]));
     let gone = leftovers(&bench).into_iter().filter(|name| name.ends_with(".log.deleted")).count();
     assert_eq!(gone, 3);
@@ -240,7 +246,7 @@ fn room_for_stops_before_the_index_overflows() {
     let log = bench.open();
     lead(&log, 1, 1, 100);
     log.roll(None).expect("a roll");
-    let into = log.begin_replacement(Offset::ZERO).expect("a replacement");
+    let into = log.begin_rewrite().unwrap().begin_replacement(Offset::ZERO).expect("a replacement");
     let batches: Vec<Bytes> = (0..20).map(|n| batch_at(n, 1, 1000, 100).freeze()).collect();
     let all = batches.concat();
     // Batches 3, 5 and 7 need index entries. The time index fits one entry plus the reserved one.
@@ -272,7 +278,7 @@ fn failed_swap_leaves_the_log_unchanged_or_fenced() {
             assert_eq!(readable(&log), BEFORE, "{call:?} {nth}");
             if log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(0), Origin::Client).is_ok() {
                 unchanged += 1;
-                log.remove_unfinished_replacements().expect("removed");
+                log.begin_rewrite().unwrap().remove_unfinished_replacements().expect("removed");
                 assert_eq!(leftovers(&bench), Vec::<String>::new(), "{call:?} {nth}");
                 swap(&log).expect("the next one");
                 assert_eq!(readable(&log), AFTER);
@@ -401,14 +407,17 @@ fn stopped_after_swap(end: i64) -> Bench {
     let bench = Bench::on(faulty.clone(), &[]);
     let log = filled(&bench);
     let (sealed, _) = log.sealed_segments().expect("segments");
-    let into = log.begin_replacement(Offset::ZERO).expect("a replacement");
+    let into = log.begin_rewrite().unwrap().begin_replacement(Offset::ZERO).expect("a replacement");
     for offset in 0..end {
         into.append(Offset::new(offset), batch_at(offset, 1, 1000 + offset, 100).freeze())
             .expect("an append");
     }
     // Three files and the list get their names; the next rename is that of an old segment.
     faulty.inject(Fault::on(Call::Rename).nth(5).always());
-    log.replace_segments(&sealed, &[into.finish(None).expect("finished")]).expect_err("a stop");
+    log.begin_rewrite()
+        .unwrap()
+        .replace_segments(&sealed, &[into.finish(None).expect("finished")])
+        .expect_err("a stop");
     faulty.clear();
     log.abandon();
     bench
@@ -431,8 +440,20 @@ fn partly_renamed_swap_is_undone() {
     // Only one of two new segments was renamed, so neither is used.
     let bench = Bench::new(&[]);
     let log = filled(&bench);
-    let one = log.begin_replacement(Offset::ZERO).expect("one").finish(None).expect("finished");
-    let two = log.begin_replacement(Offset::new(3)).expect("two").finish(None).expect("finished");
+    let one = log
+        .begin_rewrite()
+        .unwrap()
+        .begin_replacement(Offset::ZERO)
+        .expect("one")
+        .finish(None)
+        .expect("finished");
+    let two = log
+        .begin_rewrite()
+        .unwrap()
+        .begin_replacement(Offset::new(3))
+        .expect("two")
+        .finish(None)
+        .expect("finished");
     assert_eq!((one.base.get(), two.base.get()), (0, 3));
     log.close().expect("closed");
     for kind in ["log", "index", "timeindex"] {
@@ -460,9 +481,9 @@ fn unfinished_replacement_can_be_removed() {
     // The cleaner removes the files of a failed round before it starts the next one.
     let bench = Bench::new(&[]);
     let log = filled(&bench);
-    let stray = log.begin_replacement(Offset::ZERO).expect("one");
+    let stray = log.begin_rewrite().unwrap().begin_replacement(Offset::ZERO).expect("one");
     drop(stray);
-    assert_eq!(log.remove_unfinished_replacements().expect("removed"), 1);
+    assert_eq!(log.begin_rewrite().unwrap().remove_unfinished_replacements().expect("removed"), 1);
     assert_eq!(leftovers(&bench), Vec::<String>::new());
 }
 
@@ -470,9 +491,10 @@ fn unfinished_replacement_can_be_removed() {
 fn failure_to_remove_a_replacement_is_reported() {
     let faulty = Arc::new(Faulty::new(open("memory").expect("memory")));
     let log = filled(&Bench::on(faulty.clone(), &[]));
-    drop(log.begin_replacement(Offset::ZERO).expect("one"));
+    drop(log.begin_rewrite().unwrap().begin_replacement(Offset::ZERO).expect("one"));
     faulty.inject(Fault::on(Call::Remove).role("cleaned").always());
-    let error = log.remove_unfinished_replacements().expect_err("it is there").to_string();
+    let error =
+        log.begin_rewrite().unwrap().remove_unfinished_replacements().expect_err("it is there").to_string();
     let failure = log.state(false).expect("state").last_background_error.expect("one");
     assert_eq!((failure.task, &failure.error), ("remove-unfinished-replacements", &error));
     assert!(error.contains(".cleaned"), "{error}");

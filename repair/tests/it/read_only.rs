@@ -120,7 +120,7 @@ fn filled(bench: &Bench) -> Log {
 
 fn replacement(log: &Log, keep: &[i64]) -> Outcome<(Vec<SealedSegment>, Finished)> {
     let (sealed, _) = log.sealed_segments()?;
-    let new = log.begin_replacement(sealed[0].base_offset())?;
+    let new = log.begin_rewrite()?.begin_replacement(sealed[0].base_offset())?;
     for &offset in keep {
         new.append(at(offset), Bytes::from(batch_at(offset, 1, 1000 + offset, 200)))?;
     }
@@ -129,7 +129,7 @@ fn replacement(log: &Log, keep: &[i64]) -> Outcome<(Vec<SealedSegment>, Finished
 
 fn compact(log: &Log, keep: &[i64]) -> Outcome {
     let (sealed, finished) = replacement(log, keep)?;
-    Ok(log.replace_segments(&sealed, &[finished])?)
+    Ok(log.begin_rewrite()?.replace_segments(&sealed, &[finished])?)
 }
 
 fn delete_before(log: &Log, offset: i64) -> Outcome {

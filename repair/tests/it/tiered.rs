@@ -148,7 +148,7 @@ fn assert_protected(log: &Log) {
     assert_refused(log.truncate_fully_and_start_at(Offset::new(60), None));
     assert_refused(log.assign_epoch(LeaderEpoch::new(1), log.log_end_offset()));
     assert_refused(append(log, 1, 0));
-    assert_refused(log.begin_replacement(Offset::new(20)).map(drop));
+    assert_refused(log.begin_rewrite().unwrap().begin_replacement(Offset::new(20)).map(drop));
     append(log, 1, 2).unwrap();
     assert_eq!((bases(log)[..3].to_vec(), log.log_start_offset()), (vec![20, 30, 40], Offset::new(20)));
 }

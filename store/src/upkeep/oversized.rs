@@ -52,9 +52,11 @@ pub(crate) fn shrink(log: &StoreLog, apply_limit: bool) -> Result<()> {
     if base <= oldest.base_offset() || (base <= start && deleted <= RECLAIM_BYTES) {
         return Ok(());
     }
-    let copy = copy_from(log, &oldest, base).inspect_err(|_| drop(log.remove_unfinished_replacements()))?;
+    let copy = copy_from(log, &oldest, base).inspect_err(|_| {
+        drop(log.begin_rewrite().and_then(|rewrite| rewrite.remove_unfinished_replacements()))
+    })?;
     log.delete_records_before(Some(base))?;
-    Ok(log.replace_segments(&[oldest], &[copy])?)
+    Ok(log.begin_rewrite()?.replace_segments(&[oldest], &[copy])?)
 }
 
 /// Deletes the oldest batches if the records beyond the size limit take too much of the room below the `cap`.
@@ -120,7 +122,7 @@ fn batch_at(log: &StoreLog, offsets: Range<Offset>, position: u64) -> Result<Off
 }
 
 fn copy_from(log: &StoreLog, oldest: &SealedSegment, base: Offset) -> Result<Finished> {
-    let copy = log.begin_replacement(base)?;
+    let copy = log.begin_rewrite()?.begin_replacement(base)?;
     // The first batch may begin below the log start offset.
     let mut next = base.max(log.log_start_offset());
     while next < oldest.end_offset() {

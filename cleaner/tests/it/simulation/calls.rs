@@ -75,7 +75,9 @@ impl Caller {
             27 if !self.life.kind.is_replica && below(2) == 0 => self.commit(&log),
             27 => drop(traced!(log.flush(below(2) == 0))),
             28 => drop(traced!(log.delete_old_segments())),
-            29 if below(2) == 0 => drop(traced!(log.remove_unfinished_replacements())),
+            29 if below(2) == 0 => drop(traced!(
+                log.begin_rewrite().and_then(|rewrite| rewrite.remove_unfinished_replacements())
+            )),
             29 => drop(traced!(log.release_idle_segments())),
             30 => drop(self.life.dir.as_ref().map(|dir| traced!(dir.checkpoint()))),
             31 => self.keep_or_drop_read(&log),
@@ -205,7 +207,8 @@ impl Caller {
     /// Starts an unchanged copy of a segment, as a cleaner of the caller's own would.
     fn begin_copy(&self, log: &Log) -> Result<(), Box<dyn std::error::Error>> {
         let Some(old) = pick(&log.sealed_segments()?.0) else { return Ok(()) };
-        let copy = traced!(log.begin_replacement(old.base_offset()))?;
+        let copy =
+            traced!(log.begin_rewrite().and_then(|rewrite| rewrite.begin_replacement(old.base_offset())))?;
         let bytes = old.segment().region_from(None)?.to_bytes()?;
         if let Some(last) = Batches::partial(&bytes).last() {
             copy.append(last?.last_offset(), bytes.clone())?;
@@ -221,7 +224,7 @@ impl Caller {
 
         let chosen = if below(2) == 0 { finished } else { pick(&self.stale.lock().finished) };
         if let Some((old, new)) = chosen {
-            drop(traced!(log.replace_segments(&[old], &[new])));
+            drop(traced!(log.begin_rewrite().and_then(|rewrite| rewrite.replace_segments(&[old], &[new]))));
         }
     }
 }

@@ -144,10 +144,12 @@ impl<'l> Rewrite<'l> {
         log.track_health(log.sync_dir_changes())
     }
 
-    /// Works like `Log::begin_replacement`.
+    /// Creates a temporary `.cleaned` segment with base offset `base`, for use with
+    /// `replace_segments`. It voids an earlier replacement with that base offset.
     ///
     /// # Errors
-    /// Those of that method.
+    /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Segment`] if the files
+    /// cannot be created. [`Error::Policy`] for a tiered topic.
     pub fn begin_replacement(&self, base: Offset) -> Result<Replacement> {
         let log = &self.log.inner;
         let _sealed = log.sealed.lock();
@@ -164,10 +166,13 @@ impl<'l> Rewrite<'l> {
         Ok(created.map_err(|e| log.wrap(e))?.with_ticket(ticket))
     }
 
-    /// Works like `Log::remove_unfinished_replacements`.
+    /// Voids all replacements that are not swapped in, deletes their files and returns the number of files.
+    ///
+    /// After a crash, a leftover file could make a committed swap look incomplete.
     ///
     /// # Errors
-    /// Those of that method.
+    /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Io`] if a deletion fails,
+    /// which is also recorded in [`last_background_error`](Log::last_background_error).
     pub fn remove_unfinished_replacements(&self) -> Result<usize> {
         let log = &self.log.inner;
         log.locked_with_sealed(|_, _| {
@@ -194,10 +199,25 @@ impl<'l> Rewrite<'l> {
         Err(self.replaced(self.log.active_base_offset()?))
     }
 
-    /// Works like `Log::replace_segments`.
+    /// Replaces the `old` segments with `new`, atomically and durably.
+    ///
+    /// Both must be in ascending order. `new` must be non-empty and within the offset range of `old`. Old
+    /// segments that retention has already deleted are skipped.
+    ///
+    /// Appends and reads continue during the swap, and regions from earlier reads stay readable. Truncation,
+    /// retention and close wait for it.
     ///
     /// # Errors
-    /// Those of that method.
+    /// - [`Error::InvalidArgument`] if the segments are out of order, or a new one is outside the range of `old`. No file is touched.
+    /// - [`Error::Replaced`] if an old segment was truncated or replaced after it was listed, or a new one is void.
+    /// - [`Error::Closed`] or [`Error::Fenced`] if the log is not writable.
+    /// - [`Error::Io`] or [`Error::Segment`] if a file operation fails.
+    ///
+    /// A swap that fails before it commits leaves the log unchanged and deletes the files of `new`. If it
+    /// fails during or after the commit, the log becomes read-only. Reopening it finishes or rolls back the
+    /// swap. A lack of descriptors never has that effect.
+    ///
+    /// Source: Kafka `LocalLog.replaceSegments`.
     pub fn replace_segments(&self, old: &[SealedSegment], new: &[Finished]) -> Result<()> {
         let log = &self.log.inner;
         let range = replaced_range(old, new)

@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 use kseg_format::transaction_index::AbortedTransaction;
 use kseg_format::{Offset, ProducerEpoch, ProducerId};
-use kseg_segment::{FileKind, Finished, Replacement, Segment, Suffix, file_name};
+use kseg_segment::{FileKind, Finished, Segment, Suffix, file_name};
 
 use crate::error::{Error, Result};
 use crate::files::segment_names::parse_padded_name;
@@ -41,7 +41,7 @@ use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::sync::Ordering;
 
-/// A reference to a sealed (no longer active) segment. `Log::replace_segments` rejects it if the segment
+/// A reference to a sealed (no longer active) segment. `Rewrite::replace_segments` rejects it if the segment
 /// has changed since it was listed.
 #[derive(Clone)]
 pub struct SealedSegment {
@@ -212,55 +212,6 @@ impl Log {
     #[doc(hidden)]
     pub fn aborted_for_cleaning(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTransaction>> {
         self.inner.aborted_from_segment_of(&self.inner.segments(), from, Offset::ZERO..to)
-    }
-
-    /// Creates a temporary `.cleaned` segment with base offset `base`, for use with
-    /// `replace_segments`. It voids an earlier replacement with that base offset.
-    ///
-    /// # Errors
-    /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Segment`] if the files
-    /// cannot be created. [`Error::Policy`] for a tiered topic. [`Error::Busy`] during a [rewrite](Log::begin_rewrite).
-    #[doc(hidden)]
-    pub fn begin_replacement(&self, base: Offset) -> Result<Replacement> {
-        self.begin_rewrite()?.begin_replacement(base)
-    }
-
-    /// Voids all replacements that are not swapped in, deletes their files and returns the number of files.
-    ///
-    /// After a crash, a leftover file could make a committed swap look incomplete.
-    ///
-    /// # Errors
-    /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Io`] if a deletion fails,
-    /// which is also recorded in [`last_background_error`](Log::last_background_error). [`Error::Busy`] during a
-    /// [rewrite](Log::begin_rewrite).
-    #[doc(hidden)]
-    pub fn remove_unfinished_replacements(&self) -> Result<usize> {
-        self.begin_rewrite()?.remove_unfinished_replacements()
-    }
-
-    /// Replaces the `old` segments with `new`, atomically and durably.
-    ///
-    /// Both must be in ascending order. `new` must be non-empty and within the offset range of `old`. Old
-    /// segments that retention has already deleted are skipped.
-    ///
-    /// Appends and reads continue during the swap, and regions from earlier reads stay readable. Truncation,
-    /// retention and close wait for it.
-    ///
-    /// # Errors
-    /// - [`Error::InvalidArgument`] if the segments are out of order, or a new one is outside the range of `old`. No file is touched.
-    /// - [`Error::Busy`] during a [rewrite](Log::begin_rewrite).
-    /// - [`Error::Replaced`] if an old segment was truncated or replaced after it was listed, or a new one is void.
-    /// - [`Error::Closed`] or [`Error::Fenced`] if the log is not writable.
-    /// - [`Error::Io`] or [`Error::Segment`] if a file operation fails.
-    ///
-    /// A swap that fails before it commits leaves the log unchanged and deletes the files of `new`. If it
-    /// fails during or after the commit, the log becomes read-only. Reopening it finishes or rolls back the
-    /// swap. A lack of descriptors never has that effect.
-    ///
-    /// Source: Kafka `LocalLog.replaceSegments`.
-    #[doc(hidden)]
-    pub fn replace_segments(&self, old: &[SealedSegment], new: &[Finished]) -> Result<()> {
-        self.begin_rewrite()?.replace_segments(old, new)
     }
 }
 

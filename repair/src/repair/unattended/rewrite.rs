@@ -35,7 +35,9 @@ impl KnownDamage {
         for (segment, plan) in self.segments(log) {
             if may_apply(log, &plan, extent) {
                 let repaired = self.repair_segment(log, &segment, extent);
-                has_changed |= repaired.inspect_err(|_| drop(log.remove_unfinished_replacements()))?;
+                has_changed |= repaired.inspect_err(|_| {
+                    drop(log.begin_rewrite().and_then(|rewrite| rewrite.remove_unfinished_replacements()))
+                })?;
             }
         }
         Ok(has_changed)
@@ -68,7 +70,7 @@ impl KnownDamage {
             }
         };
 
-        log.replace_segments(&[old], &new)?;
+        log.begin_rewrite()?.replace_segments(&[old], &new)?;
         RepairLog(log).locate_start();
         tracing::warn!(file = %path.display(), "repaired the segment");
         Ok(true)
@@ -99,8 +101,8 @@ fn may_apply(log: &Log, plan: &SegmentPlan, extent: Extent) -> bool {
 
 /// Writes the batches of `file` with `edits` to one or more replacements of `segment`.
 fn copy<F: ReadAt + ?Sized>(log: &Log, segment: &Segment, file: &F, edits: &[Edit]) -> Result<Vec<Finished>> {
-    log.remove_unfinished_replacements()?;
-    let current = log.begin_replacement(segment.base_offset())?;
+    log.begin_rewrite()?.remove_unfinished_replacements()?;
+    let current = log.begin_rewrite()?.begin_replacement(segment.base_offset())?;
     let mut writer =
         Writer { log, current, finished: Vec::new(), buffer: BytesMut::new(), next: segment.base_offset() };
 
@@ -159,7 +161,10 @@ impl Writer<'_> {
                     return refuse(self.log.dir(), "a batch does not fit in a segment");
                 }
                 None => {
-                    let full = std::mem::replace(&mut self.current, self.log.begin_replacement(self.next)?);
+                    let full = std::mem::replace(
+                        &mut self.current,
+                        self.log.begin_rewrite()?.begin_replacement(self.next)?,
+                    );
                     self.finished.push(full.finish(None).map_err(wrap)?);
                 }
             }

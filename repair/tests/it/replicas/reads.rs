@@ -90,9 +90,10 @@ fn a_replaced_segment_has_its_aborts_or_fails() {
     node.dir.alter_topic("t", [("file.delete.delay.ms", "1000")], []).unwrap();
     node.seal_two_transactions();
     let (old, _) = node.log.sealed_segments().unwrap();
-    let empty = node.log.begin_replacement(Offset::ZERO).unwrap().finish(None).unwrap();
+    let empty =
+        node.log.begin_rewrite().unwrap().begin_replacement(Offset::ZERO).unwrap().finish(None).unwrap();
 
-    node.log.replace_segments(&old, &[empty]).unwrap();
+    node.log.begin_rewrite().unwrap().replace_segments(&old, &[empty]).unwrap();
     assert_eq!(old[0].segment().aborted().unwrap().len(), 1);
 
     scheduler.advance(1000);
