@@ -114,7 +114,7 @@ pub mod repair {
     pub use crate::kafka::partition::open::finish_folder;
     pub use crate::kafka::partition::producer_replay::ProducerReplay;
     pub use crate::kafka::partition::producer_tracking::marker_of;
-    pub use crate::kafka::producer::{EndMarker, ProducerEntry};
+    pub use crate::kafka::producer::EndMarker;
     pub use crate::sync::for_each;
 }
 

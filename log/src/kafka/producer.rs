@@ -28,7 +28,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use kseg_format::{Offset, ProducerId};
 
 use crate::error::ProducerStateError;
-pub use entry::{ProducerBatch, ProducerEntry};
+pub use entry::ProducerBatch;
+pub(crate) use entry::ProducerEntry;
 use id_map::IdMap;
 pub use snapshots::DiscardedSnapshot;
 pub(crate) use snapshots::SnapshotStore;

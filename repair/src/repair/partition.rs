@@ -162,7 +162,7 @@ impl Partition<'_> {
         let kept_end = cut.map_or(end, |cut| cut.start);
         self.set_aside_strays(&survey, kept_end, !rewrites.is_empty(), &mut draft, &mut side);
         for producer in replay.open().into_iter().filter(|_| !rewrites.is_empty() || survey.end_is_unknown) {
-            let (id, first) = (producer.id(), producer.transaction_start().unwrap_or(end));
+            let (id, first) = (producer.producer_id, producer.transaction_start.unwrap_or(end));
             side.note(StepKind::Advice, dir, format!("the transaction of producer {id} at offset {first} is still open; if its coordinator does not end it, use kafka-transactions.sh find-hanging and abort"));
         }
         let changes_segments = self.resumed || !rewrites.is_empty();

@@ -22,7 +22,7 @@ use kseg_log::Result;
 use kseg_log::internal::inspect::journal::PendingFile;
 use kseg_log::internal::inspect::{BufferedFile, field};
 use kseg_log::internal::own_files::POSITIONS_TOPIC;
-use kseg_log::internal::repair::{ProducerEntry, ProducerReplay, marker_of};
+use kseg_log::internal::repair::{ProducerReplay, marker_of};
 use kseg_segment::FileKind;
 
 use super::action::Edit;
@@ -142,8 +142,8 @@ impl<'a> Replay<'a> {
     }
 
     /// Returns the producers that have an open transaction.
-    pub(super) fn open(&self) -> Vec<&ProducerEntry> {
-        self.producers.producers().into_iter().filter(|entry| entry.transaction_start().is_some()).collect()
+    pub(super) fn open(&self) -> Vec<SnapshotEntry> {
+        self.producers.producers().into_iter().filter(|entry| entry.transaction_start.is_some()).collect()
     }
 
     fn keep(&mut self, bytes: Range<u64>, edits: &mut Vec<Edit>) -> Result<()> {
@@ -222,12 +222,10 @@ impl<'a> Replay<'a> {
             };
             let stored = self.files.snapshot(at)?.filter(|entries| entries.iter().all(is_possible));
             stored.iter().flatten().try_for_each(|entry| self.end_unmarked(entry, at))?;
-            let mut entries = stored
-                .clone()
-                .unwrap_or_else(|| self.producers.producers().into_iter().map(SnapshotEntry::from).collect());
+            let mut entries = stored.clone().unwrap_or_else(|| self.producers.producers());
             for entry in entries.iter_mut().filter(|_| self.edited) {
                 entry.transaction_start =
-                    self.producers.producer(entry.producer_id).and_then(ProducerEntry::transaction_start);
+                    self.producers.producer(entry.producer_id).and_then(|known| known.transaction_start);
             }
             if stored.as_ref() != Some(&entries) {
                 self.snapshots.push((at, encode_snapshot(entries)));
@@ -239,7 +237,7 @@ impl<'a> Replay<'a> {
     /// Ends a transaction that has no marker in the log, although the snapshot at `at` shows that it ended.
     fn end_unmarked(&mut self, stored: &SnapshotEntry, at: Offset) -> Result<()> {
         let producer = stored.producer_id;
-        let Some(start) = self.producers.producer(producer).and_then(ProducerEntry::transaction_start) else {
+        let Some(start) = self.producers.producer(producer).and_then(|known| known.transaction_start) else {
             return Ok(());
         };
         let has_ended = |first| stored.transaction_start.is_none_or(|later| later > first);
@@ -378,7 +376,7 @@ impl<'a> Replay<'a> {
         let index_is_complete = index.last().is_some_and(|last| last.last_offset >= end);
         let (mut markers, mut unknown, mut commits) = (BTreeMap::new(), Vec::new(), Vec::new());
         for producer in self.open() {
-            let (id, first) = (producer.id(), producer.transaction_start());
+            let (id, first) = (producer.producer_id, producer.transaction_start);
             let sequel = hole.sequels.get(&id).copied().unwrap_or_default();
             let mut later = self.indexed.range(self.base..).flat_map(|(_, entries)| entries);
             let abort = later.find(|entry| {
@@ -443,7 +441,7 @@ impl<'a> Replay<'a> {
         self.check_snapshots(self.end)?;
         self.unvisited.clear();
         if !hole.offsets.is_empty() {
-            self.doomed = self.open().iter().map(|producer| producer.id()).collect();
+            self.doomed = self.open().iter().map(|producer| producer.producer_id).collect();
         }
         self.abort_doomed()
     }
@@ -453,7 +451,7 @@ impl<'a> Replay<'a> {
         // The index may be the only trace of a marker that was at the end of the log.
         let index = self.files.read(&self.files.path(self.base, FileKind::TxnIndex))?;
         for entry in AbortedTransaction::decode_all(&index).map_while(Result::ok) {
-            let first = self.producers.producer(entry.producer_id).and_then(ProducerEntry::transaction_start);
+            let first = self.producers.producer(entry.producer_id).and_then(|known| known.transaction_start);
             self.doomed.extend((first == Some(entry.first_offset)).then_some(entry.producer_id));
         }
         let out = self.abort_doomed()?;
@@ -474,8 +472,8 @@ impl<'a> Replay<'a> {
     fn encode(&self, marker: Marker, offset: Offset, out: &mut BytesMut) -> Result<()> {
         let (Marker { producer: id, committed, .. }, leader_epoch) = (marker, self.epoch_at(offset));
         let producer = self.producers.producer(id);
-        let epoch = producer.and_then(ProducerEntry::epoch).unwrap_or(ProducerEpoch::new(0));
-        let coordinator_epoch = producer.and_then(ProducerEntry::coordinator_epoch).unwrap_or(0);
+        let epoch = producer.and_then(|known| known.producer_epoch).unwrap_or(ProducerEpoch::new(0));
+        let coordinator_epoch = producer.and_then(|known| known.coordinator_epoch).unwrap_or(0);
         let time = self.timestamp.unwrap_or(Timestamp::new(0));
         self.encoded(EndTransactionMarker { committed, coordinator_epoch }.encode_batch(
             offset,
@@ -493,8 +491,8 @@ impl<'a> Replay<'a> {
     }
 
     fn report_abort(&mut self, id: ProducerId, end: Offset, reason: &str) {
-        let start = self.producers.producer(id).and_then(ProducerEntry::transaction_start).unwrap_or(end);
-        let last = self.producers.producer(id).and_then(|entry| SnapshotEntry::from(entry).last_batch);
+        let start = self.producers.producer(id).and_then(|known| known.transaction_start).unwrap_or(end);
+        let last = self.producers.producer(id).and_then(|entry| entry.last_batch);
         let end = last.map_or(end, |batch| batch.last_offset.next());
         let message = format!(
             "abort the transaction of producer {id}, because {reason}; it may have been committed, but read_committed consumers will skip this producer's records in the range"

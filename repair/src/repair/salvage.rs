@@ -5,13 +5,13 @@ use kseg_format::internal::header_positions::{
     ATTRIBUTES, BASE_SEQUENCE, BASE_TIMESTAMP, CRC, LAST_OFFSET_DELTA, LENGTH, MAX_TIMESTAMP, PRODUCER_ID,
     RECORDS_COUNT,
 };
+use kseg_format::producer_snapshot::SnapshotEntry;
 use kseg_format::{
     BATCH_OVERHEAD, Batch, BatchMut, EndTransactionMarker, LOG_OVERHEAD, LeaderEpoch, Offset, ProducerEpoch,
     Timestamp,
 };
 use kseg_log::Result;
 use kseg_log::internal::inspect::{BufferedFile, DECOMPRESSED_MAX, field};
-use kseg_log::internal::repair::ProducerEntry;
 
 use super::survey::Hole;
 use crate::verify::walk::reframe::set_frame;
@@ -92,15 +92,17 @@ pub(super) fn positions(file: &mut BufferedFile, hole: &Hole) -> Result<Option<B
 /// If none has it, the checksum itself may be damaged, and the marker with identical contents is returned.
 pub(super) fn marker(
     damaged: &[u8],
-    open: &[&ProducerEntry],
+    open: &[SnapshotEntry],
     offset: Offset,
     leader_epoch: Option<LeaderEpoch>,
 ) -> Option<BytesMut> {
     let mut identical = None;
     for producer in open {
-        let epoch = producer.raw_epoch();
-        let coordinators =
-            [i32::from_be_bytes(field(damaged, COORDINATOR_EPOCH)), producer.raw_coordinator_epoch().max(0)];
+        let epoch = ProducerEpoch::to_raw(producer.producer_epoch);
+        let coordinators = [
+            i32::from_be_bytes(field(damaged, COORDINATOR_EPOCH)),
+            producer.coordinator_epoch.unwrap_or(0).max(0),
+        ];
         for choices in 0..16 {
             let choice = |bit: usize| (choices >> bit) & 1usize;
             let marker = EndTransactionMarker {
@@ -113,7 +115,10 @@ pub(super) fn marker(
             )));
             let epoch = ProducerEpoch::new([epoch, epoch.saturating_add(1)][choice(3)]);
             let mut bytes = BytesMut::new();
-            if marker.encode_batch(offset, time, leader_epoch, (producer.id(), epoch), &mut bytes).is_err() {
+            if marker
+                .encode_batch(offset, time, leader_epoch, (producer.producer_id, epoch), &mut bytes)
+                .is_err()
+            {
                 continue;
             }
             if field::<4>(&bytes, CRC) == field(damaged, CRC) {

@@ -6,7 +6,7 @@ use kseg_format::{Batch, Offset, ProducerId};
 
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::{aborted_entry, observe};
-use crate::kafka::producer::{ProducerEntry, ProducerState};
+use crate::kafka::producer::ProducerState;
 
 /// The producer state that recovery would have after some batches.
 #[derive(Debug)]
@@ -32,13 +32,13 @@ impl ProducerReplay {
     }
 
     /// Returns the state of one producer.
-    pub fn producer(&self, id: ProducerId) -> Option<&ProducerEntry> {
-        self.0.producer(id)
+    pub fn producer(&self, id: ProducerId) -> Option<SnapshotEntry> {
+        self.0.producer(id).map(SnapshotEntry::from)
     }
 
     /// Returns all producers, by ascending id.
-    pub fn producers(&self) -> Vec<&ProducerEntry> {
-        self.0.producers()
+    pub fn producers(&self) -> Vec<SnapshotEntry> {
+        self.0.producers().into_iter().map(SnapshotEntry::from).collect()
     }
 
     /// Returns the first offset of the oldest open transaction.

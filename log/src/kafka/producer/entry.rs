@@ -96,7 +96,7 @@ impl fmt::Debug for RecentBatches {
 ///
 /// Source: Kafka `ProducerStateEntry`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ProducerEntry {
+pub(crate) struct ProducerEntry {
     id: ProducerId,
     epoch: i16,
     coordinator_epoch: i32,
@@ -156,17 +156,17 @@ impl ProducerEntry {
     }
 
     /// Returns the producer ID.
-    pub fn id(&self) -> ProducerId {
+    pub(crate) fn id(&self) -> ProducerId {
         self.id
     }
 
     /// Returns the producer epoch, or `None` if no batch or marker has set one.
-    pub fn epoch(&self) -> Option<ProducerEpoch> {
+    pub(crate) fn epoch(&self) -> Option<ProducerEpoch> {
         ProducerEpoch::from_raw(self.epoch)
     }
 
     /// Returns the epoch of the coordinator that wrote the producer's last transaction marker.
-    pub fn coordinator_epoch(&self) -> Option<i32> {
+    pub(crate) fn coordinator_epoch(&self) -> Option<i32> {
         (self.coordinator_epoch != -1).then_some(self.coordinator_epoch)
     }
 
@@ -176,7 +176,7 @@ impl ProducerEntry {
     }
 
     /// Returns the first offset of the producer's open transaction, if any.
-    pub fn transaction_start(&self) -> Option<Offset> {
+    pub(crate) fn transaction_start(&self) -> Option<Offset> {
         self.transaction_start
     }
 
@@ -227,12 +227,12 @@ impl ProducerEntry {
     }
 
     /// Returns the epoch as it is stored.
-    pub fn raw_epoch(&self) -> i16 {
+    pub(crate) fn raw_epoch(&self) -> i16 {
         self.epoch
     }
 
     /// Returns the coordinator epoch as it is stored.
-    pub fn raw_coordinator_epoch(&self) -> i32 {
+    pub(crate) fn raw_coordinator_epoch(&self) -> i32 {
         self.coordinator_epoch
     }
 
