@@ -15,7 +15,7 @@ use kseg_format::{
 };
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
 use kseg_log::append::{FlushHandle, WriterOptions};
-use kseg_log::internal::store::{Commit, StoreDir, StoreLog};
+use kseg_log::internal::store::{Commit, Deletions, StoreDir, StoreLog};
 use kseg_log::kseg_segment::internal::ResumePoint;
 use kseg_log::runtime::{ManualClock, ManualScheduler};
 use kseg_log::{BatchWriter, Error, Isolation, Log, LogDir, LogDirOptions, TopicPartition, model};
@@ -561,7 +561,7 @@ fn commit_to_tail(dir: &StoreDir, log: &StoreLog) -> kseg_log::Result<()> {
     let mut writer = BatchWriter::new(Arc::clone(log), WriterOptions::default());
     writer.try_buffer(None, None, Some(b"value"), &[])?;
 
-    let mut commits = [Commit::new(log, log.appended_end(), vec![&mut writer], None)];
+    let mut commits = [Commit::new(log, log.appended_end(), vec![&mut writer], None, Deletions::default())];
     dir.commit_through_journal(&mut commits).map_err(|abort| abort.error)?;
 
     let [error] = commits.map(|mut commit| commit.take_outcome().error);

@@ -59,8 +59,10 @@ pub struct Commit<'l, B> {
     /// The index of the transaction's first batch, if the log takes part in one.
     first_atomic: Option<usize>,
     deletions: Deletions,
-    /// Whether the journal takes the batches even if the log has stalled.
-    ignores_stall: bool,
+    /// Whether the journal takes the batches of a stalled log, as it would have just before the stall.
+    ///
+    /// The caller must have seen the log without a stall after its previous such commit was queued, so that the tail stays bounded.
+    pub ignores_stall: bool,
     /// The offset after the records that have succeeded.
     end: Offset,
     /// The offset after the batches that are in the log or in the entry that is being built.
@@ -136,13 +138,21 @@ impl<'l, B: Buffered> Commit<'l, B> {
     ///
     /// The batches from the index `first_atomic` on succeed or fail with those of all other commits in the group.
     #[inline]
-    pub fn new(log: &'l Log, start: Offset, batches: Vec<B>, first_atomic: Option<usize>) -> Self {
+    pub fn new(
+        log: &'l Log,
+        start: Offset,
+        batches: Vec<B>,
+        first_atomic: Option<usize>,
+        deletions: Deletions,
+    ) -> Self {
         assert!(first_atomic <= Some(batches.len()), "the transaction starts after the last batch");
+        assert!(deletions.plain.max(deletions.atomic) <= Some(start), "a deletion passes the log end");
+        assert!(deletions.atomic.is_none() || first_atomic.is_some(), "the log is in no transaction");
         Commit {
             log,
             batches,
             first_atomic,
-            deletions: Deletions::default(),
+            deletions,
             ignores_stall: false,
             end: start,
             next: start,
@@ -150,24 +160,6 @@ impl<'l, B: Buffered> Commit<'l, B> {
             gate: None,
             error: None,
         }
-    }
-
-    /// Adds deletions to the commit.
-    #[inline]
-    #[must_use]
-    pub fn deleting(self, deletions: Deletions) -> Self {
-        assert!(deletions.plain.max(deletions.atomic) <= Some(self.end), "a deletion passes the log end");
-        assert!(deletions.atomic.is_none() || self.first_atomic.is_some(), "the log is in no transaction");
-        Commit { deletions, ..self }
-    }
-
-    /// Sets whether the journal takes the batches of a stalled log, as it would have just before the stall.
-    ///
-    /// The caller must have seen the log without a stall after its previous such commit was queued, so that the tail stays bounded.
-    #[inline]
-    #[must_use]
-    pub fn ignoring_stall(self, ignores_stall: bool) -> Self {
-        Commit { ignores_stall, ..self }
     }
 
     /// Discards the batches and the deletion of the transaction, so that only the plain ones are committed.

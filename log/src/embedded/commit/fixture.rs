@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kseg_format::{Batch, Batches, Offset, Timestamp, TopicPartition};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 
-use super::{Abort, Commit};
+use super::{Abort, Commit, Deletions};
 use crate::embedded::journal::SharedJournal;
 use crate::embedded::store_api::{StoreDir, StoreLog};
 use crate::error::Result;
@@ -95,7 +95,13 @@ impl Fixture {
         first_atomic: Option<usize>,
     ) -> (Result<()>, Result<(), Abort>) {
         let log = &self.logs[index];
-        let mut commits = [Commit::new(log, log.appended_end(), writers.iter_mut().collect(), first_atomic)];
+        let mut commits = [Commit::new(
+            log,
+            log.appended_end(),
+            writers.iter_mut().collect(),
+            first_atomic,
+            Deletions::default(),
+        )];
         let transaction = self.dir.commit_through_journal(&mut commits);
 
         let [error] = commits.map(|mut commit| commit.take_outcome().error);

@@ -4,7 +4,7 @@ use kseg_format::Offset;
 use kseg_io_backends::{Call, Fault, Loss};
 
 use super::fixture::Fixture;
-use super::{Commit, SHARED_BYTES_MAX};
+use super::{Commit, Deletions, SHARED_BYTES_MAX};
 use crate::error::Error;
 
 #[test]
@@ -25,7 +25,13 @@ fn large_batches_before_a_transaction_go_to_their_segment() {
 fn a_commit_that_leaves_its_transaction_keeps_its_plain_batches() {
     let fixture = Fixture::new(1, &[]);
     let mut writers = [fixture.writer(0, 10), fixture.writer(0, 10)];
-    let mut commits = [Commit::new(&fixture.logs[0], Offset::ZERO, writers.iter_mut().collect(), Some(1))];
+    let mut commits = [Commit::new(
+        &fixture.logs[0],
+        Offset::ZERO,
+        writers.iter_mut().collect(),
+        Some(1),
+        Deletions::default(),
+    )];
 
     commits[0].leave_transaction();
     fixture.dir.commit_through_journal(&mut commits).unwrap();

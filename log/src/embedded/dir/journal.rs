@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::embedded::commit::to_segment::{self, Until};
-use crate::embedded::commit::{Commit, Delivery, through_journal};
+use crate::embedded::commit::{Commit, Deletions, Delivery, through_journal};
 use crate::embedded::journal::SharedJournal;
 use crate::error::{Error, Result};
 use crate::kafka::dir::LogDir;
@@ -154,7 +154,7 @@ fn new_commit<'l, 'w>(
     writers: Vec<&'w mut BatchWriter>,
     first_atomic: Option<usize>,
 ) -> Commit<'l, &'w mut BatchWriter> {
-    Commit::new(log, log.inner.log_end(), writers, first_atomic)
+    Commit::new(log, log.inner.log_end(), writers, first_atomic, Deletions::default())
 }
 
 /// Commits the durable records of a log without replicas, and returns the result of its `commit`.

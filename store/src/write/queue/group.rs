@@ -116,8 +116,9 @@ impl<'q> Group<'q> {
         drop(state);
 
         let start = Offset::new(start.cast_signed());
-        let commit = Commit::new(&queue.log, start, batches, first_atomic).deleting(deletions);
-        self.commits.push(commit.ignoring_stall(ignores_stall));
+        let mut commit = Commit::new(&queue.log, start, batches, first_atomic, deletions);
+        commit.ignores_stall = ignores_stall;
+        self.commits.push(commit);
         self.queues.push(queue);
     }
 
