@@ -54,8 +54,13 @@ fn correct_checksums(file: &mut [u8]) {
 
 fn open(backend: &Arc<dyn Backend>) -> kseg_log::Result<LogDir> {
     let scheduler = ManualScheduler::new(Arc::new(ManualClock::new(1000)));
-    StoreDir::open(Path::new(ROOT), LogDirOptions { scheduler, ..LogDirOptions::new(backend.clone()) })
-        .map(|dir| dir.0)
+    StoreDir::open(
+        Path::new(ROOT),
+        LogDirOptions { scheduler, ..LogDirOptions::new(backend.clone()) },
+        None,
+        None,
+    )
+    .map(|dir| dir.0)
 }
 
 fn closed_store() -> Arc<dyn Backend> {

@@ -573,7 +573,7 @@ fn commit_to_tail(dir: &StoreDir, log: &StoreLog) -> kseg_log::Result<()> {
 fn tail_model(body: fn(Arc<StoreDir>, StoreLog)) {
     model(move || {
         let options = LogDirOptions { journal_bytes: Some(1 << 20), ..model::dir_options(memory()) };
-        let dir = Arc::new(StoreDir::open(Path::new("/d"), options).expect("a directory"));
+        let dir = Arc::new(StoreDir::open(Path::new("/d"), options, None, None).expect("a directory"));
         dir.create_topic("t", 1, []).expect("a topic");
         let log = dir.get_or_create(&TopicPartition::new("t", 0)).expect("a log");
         append(&log, 0);

@@ -41,7 +41,7 @@ impl Opened {
                 return Ok(Opened { log: Arc::new(log), dir: None });
             }
             Owner::Dir => LogDir::open_unreplicated(root, options)?,
-            Owner::Store => StoreDir::open(root, options)?.0,
+            Owner::Store => StoreDir::open(root, options, None, None)?.0,
             Owner::Tool => open_for_tool(root, options)?,
         };
         let log = dir.get_or_create(&TopicPartition::new("t", 0), None)?;

@@ -447,7 +447,7 @@ impl StoreBuilder {
 
         let repair_backend =
             self.limits.self_repair.then(|| Arc::new(ReserveBackend::buffered(reserve)) as _);
-        let dir = StoreDir::open_repairing(path, options, SURVEYOR, repair_backend.as_ref());
+        let dir = StoreDir::open(path, options, Some(SURVEYOR), repair_backend.as_ref());
         Ok((dir.map_err(convert)?, None))
     }
 

@@ -52,8 +52,13 @@ impl Fixture {
         let timer = ManualScheduler::new(clock.clone());
         let options =
             LogDirOptions { clock, scheduler: timer.clone(), ..LogDirOptions::new(metered.clone()) };
-        let dir = StoreDir::open("/d".as_ref(), LogDirOptions { journal_bytes: Some(128 << 20), ..options })
-            .unwrap();
+        let dir = StoreDir::open(
+            "/d".as_ref(),
+            LogDirOptions { journal_bytes: Some(128 << 20), ..options },
+            None,
+            None,
+        )
+        .unwrap();
         dir.limit_tails(32 << 20, 64 << 10);
         Fixture { disk, faulty, metered, timer, dir, logs: Vec::new() }
     }

@@ -36,7 +36,7 @@ use crate::runtime::removals::Removals;
 use crate::sync::Mutex;
 
 impl LogDir {
-    /// See [`StoreDir::open_repairing`](crate::embedded::store_api::StoreDir::open_repairing).
+    /// See [`StoreDir::open`](crate::embedded::store_api::StoreDir::open).
     pub(crate) fn open_for_store(
         path: &Path,
         mut options: LogDirOptions,

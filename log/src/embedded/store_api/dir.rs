@@ -32,22 +32,19 @@ impl std::ops::Deref for StoreDir {
 
 impl StoreDir {
     /// Opens a store's directory, whose logs are opened on demand and whose commits make records visible.
-    pub fn open(path: &Path, options: LogDirOptions) -> Result<StoreDir> {
-        LogDir::open_for_store(path, options, None, None).map(StoreDir)
-    }
-
-    /// Works like [`open`](Self::open), with the analyses of `repairer`. With a `repair_backend`, which uses buffered I/O, a replay
-    /// on a full disk also makes the repairs.
-    pub fn open_repairing(
+    ///
+    /// Recovery uses the analyses of `repairer`. If there is also a `repair_backend`, which uses buffered I/O, a replay on a full disk
+    /// makes the repairs.
+    pub fn open(
         path: &Path,
         options: LogDirOptions,
-        repairer: &'static dyn Repairer,
+        repairer: Option<&'static dyn Repairer>,
         repair_backend: Option<&Arc<dyn Backend>>,
     ) -> Result<StoreDir> {
-        LogDir::open_for_store(path, options, Some(repairer), repair_backend).map(StoreDir)
+        LogDir::open_for_store(path, options, repairer, repair_backend).map(StoreDir)
     }
 
-    /// Works like [`open_repairing`](Self::open_repairing) for a closed store whose shared files are as it has left them.
+    /// Works like [`open`](Self::open) for a closed store whose shared files are as it has left them.
     ///
     /// Returns `None` for any other directory, which needs more checks first. Calls `on_lock` with the entries before any change.
     pub fn open_closed(

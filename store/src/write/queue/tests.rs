@@ -44,7 +44,7 @@ impl Fixture {
         let options = LogDirOptions { scheduler: timer.clone(), ..LogDirOptions::new(faulty.clone()) };
 
         let options = LogDirOptions { journal_bytes: Some(LIMITS.journal_bytes), ..options };
-        let dir = Arc::new(StoreDir::open("/d".as_ref(), options).unwrap());
+        let dir = Arc::new(StoreDir::open("/d".as_ref(), options, None, None).unwrap());
         dir.limit_tails(LIMITS.tail_bytes, LIMITS.batch_bytes);
         dir.create_topic("t", 3, []).unwrap();
 

@@ -342,7 +342,7 @@ fn a_successor_gets_no_records_from_a_journal_that_was_kept() {
         let segments = Fault::on(Call::Write).under(path(&partition(index).to_string())).role("log");
         backend.inject(segments.always().error(Fault::ENOSPC));
     }
-    let dir = StoreDir::open(ROOT.as_ref(), LogDirOptions::new(backend.clone())).unwrap();
+    let dir = StoreDir::open(ROOT.as_ref(), LogDirOptions::new(backend.clone()), None, None).unwrap();
 
     assert!(dir.delete(&partition(0)).unwrap() && has_journal(&*backend));
     log(&dir, 0).unwrap_err();
