@@ -211,7 +211,7 @@ impl Target {
             unsynced.extend(files.unsynced);
             match (&mut claims, files.segments) {
                 (Some(claims), Some(segments)) => {
-                    claims.add(&folder.partition, folder.local_offsets(), &segments)
+                    claims.add(&folder.partition, folder.local_offsets(), &segments, &[])
                 }
                 _ => claims = None,
             }

@@ -364,10 +364,7 @@ impl<'a> Copier<'a> {
             let sizes = Vec::from_iter(
                 copy.segments.iter().map(|(&base, segment)| (Offset::new(base), segment.size)),
             );
-            claims.add(partition, span.start..span.end, &sizes);
-            for offsets in snapshot.accepted_losses(partition).iter() {
-                claims.add_loss(partition, offsets.clone());
-            }
+            claims.add(partition, span.start..span.end, &sizes, snapshot.accepted_losses(partition));
             partitions.insert(name, copy);
         }
         let mut files = vec![

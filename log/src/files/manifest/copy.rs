@@ -29,14 +29,18 @@ impl CopyManifest {
         CopyManifest(Manifest { is_store: true, deleted, deletions: source.deletions, ..Manifest::default() })
     }
 
-    /// Adds a partition, with the base offset and the size of each segment in order.
-    pub fn add(&mut self, partition: &TopicPartition, offsets: Range<Offset>, segments: &[(Offset, u64)]) {
+    /// Adds a partition, with the base offset and the size of each segment in order, and the `losses` that the source has accepted.
+    pub fn add(
+        &mut self,
+        partition: &TopicPartition,
+        offsets: Range<Offset>,
+        segments: &[(Offset, u64)],
+        losses: &[Range<Offset>],
+    ) {
         self.0.partitions.insert(partition.clone(), PartitionClaim::of_files(offsets, segments));
-    }
-
-    /// Records that the source has accepted the loss of `offsets`.
-    pub fn add_loss(&mut self, partition: &TopicPartition, offsets: Range<Offset>) {
-        self.0.apply(Change::Accept(partition.clone(), offsets));
+        for lost in losses {
+            self.0.apply(Change::Accept(partition.clone(), lost.clone()));
+        }
     }
 
     /// Adds the `topics`, and returns the names and contents of the journal, the manifest and the list of topics, in that order.

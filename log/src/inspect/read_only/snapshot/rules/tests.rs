@@ -23,7 +23,7 @@ fn snapshot(edits: &[Edit<'_>]) -> DirSnapshot {
 fn store(edits: &[Edit<'_>]) -> MemoryBackend {
     let topics = format!(r#"{{"version":1,"topics":{{"t":{{"id":"{ID}","partitions":1,"config":{{}}}}}}}}"#);
     let mut manifest = CopyManifest::new(&Manifest::default());
-    manifest.add(&TopicPartition::new("t", 0), Offset::ZERO..Offset::new(5), &[(Offset::ZERO, 100)]);
+    manifest.add(&TopicPartition::new("t", 0), Offset::ZERO..Offset::new(5), &[(Offset::ZERO, 100)], &[]);
     let topics = Topics::parse(topics.as_bytes(), Path::new(TOPICS), &LogConfig::default()).unwrap();
     let closed = manifest.finish(topics).unwrap();
 
