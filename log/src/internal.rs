@@ -42,7 +42,7 @@ pub mod inspect {
     pub use crate::inspect::read_only::scanner::{ScanError, Scanner, Step};
     pub use crate::inspect::read_only::search::LookupStep;
     pub use crate::inspect::read_only::snapshot::{
-        DirSnapshot, DirState, Folder, FolderStamps, FolderState, LOADS, Stamp, is_closed_dir,
+        DirSnapshot, DirState, Folder, FolderState, LOADS, Stamp, is_closed_dir,
     };
     pub use crate::inspect::read_only::survey::{SegmentSummary, Survey, index_entries};
     pub use crate::inspect::read_only::tail::{JournalIndex, JournalView};

@@ -25,6 +25,7 @@
 #[doc = include_str!("../README.md")]
 mod readme {}
 
+mod folder_stamps;
 #[cfg(any(doc, doctest))]
 pub mod guides;
 mod repair;
@@ -37,6 +38,8 @@ pub use verify::{Finding, Problem, Report, Severity, Verifier};
 /// The items that only other kseg crates use. They can change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::folder_stamps::FolderStamps;
+
     pub mod single_file {
         pub use crate::verify::single_file::*;
     }

@@ -18,8 +18,8 @@ use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::CLEANER_OFFSETS;
 use kseg_io_backends::{Backend, StdBackend};
 use kseg_log::internal::files::OffsetCheckpoint;
-use kseg_log::internal::inspect::FolderStamps;
 use kseg_log::{Log, LogDirOptions, TopicPartition};
+use kseg_repair::internal::FolderStamps;
 
 use super::output::Output;
 use super::scratch::Scratch;
@@ -82,7 +82,7 @@ pub(super) fn run(work: &CleanCommand<'_>, stop: &StopSignal) -> Result<bool> {
 /// Returns whether no `.log` file was deleted, replaced or truncated between the two listings.
 fn keeps_segments(before: &FolderStamps, after: &FolderStamps) -> bool {
     let mut logs = before.0.iter().filter(|(name, _)| name.as_encoded_bytes().ends_with(b".log"));
-    logs.all(|(name, stamp)| stamp.is_continued_by(&after.get(name)))
+    logs.all(|(name, stamp)| stamp.is_continued_by(&after.0.get(name).copied().unwrap_or_default()))
 }
 
 /// The data directory, opened on a backend that leaves it untouched.

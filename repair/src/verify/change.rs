@@ -19,11 +19,12 @@ use kseg_format::checkpoint::checkpoint_files::{
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{Offset, TopicPartition};
 use kseg_log::internal::files::{Condition, TopicClaim};
-use kseg_log::internal::inspect::{DirSnapshot, FolderStamps, Stamp};
+use kseg_log::internal::inspect::{DirSnapshot, Stamp};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::problem::Problem;
 use super::report::{Finding, Severity};
+use crate::folder_stamps::FolderStamps;
 
 /// The state of a partition before and after its check.
 pub(super) struct Change<'a> {

@@ -16,8 +16,8 @@ use kseg_log::directory::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 use kseg_log::internal::files::{CHECKPOINTS, Condition, LogState, Needs, dir_lock, has_broker_files};
 use kseg_log::internal::inspect::gap::{Gap, GapStatus, Marks};
 use kseg_log::internal::inspect::{
-    FolderStamps, LEFT_OVER, Offloaded, Result, evidence, gap, is_rolling_log, own_cleaned_end,
-    stored_log_start, take_left_over,
+    LEFT_OVER, Offloaded, Result, evidence, gap, is_rolling_log, own_cleaned_end, stored_log_start,
+    take_left_over,
 };
 use kseg_log::internal::own_files::{REPAIR_UNFINISHED, ROLLING_CHECKPOINT, SETTINGS, STATE};
 use kseg_segment::{FileKind, RollingLog, Suffix, file_name, parse_file_name};
@@ -30,6 +30,7 @@ use super::rotated::RotatedSegment;
 use super::segment::{Segment, Summary, batches_only};
 use super::side_files::{self, FIRST_ENTRY_LINE};
 use super::transactions::Transactions;
+use crate::folder_stamps::FolderStamps;
 use crate::sync::Mutex;
 
 /// The size limit for a snapshot that is read whole to explain a gap.

@@ -23,9 +23,10 @@ use kseg_log::directory::{DirKind, check_topic_name, parse_dir_name};
 use kseg_log::internal::files::{OffsetCheckpoint, read_topic_id};
 use kseg_log::internal::inspect;
 use kseg_log::internal::inspect::{
-    Backlog, DirSnapshot, Folder, FolderStamps, FolderState, JournalView, SegmentFile, ValidEnd,
+    Backlog, DirSnapshot, Folder, FolderState, JournalView, SegmentFile, ValidEnd,
 };
 use kseg_log::read::ReadError;
+use kseg_repair::internal::FolderStamps;
 
 use self::moment::Durable;
 use self::track::Track;

@@ -27,7 +27,6 @@ use kseg_segment::{FileKind, Suffix, parse_file_name};
 use self::files::Files;
 pub(crate) use self::files::KeptFiles;
 pub(crate) use self::rules::log_start;
-pub use self::stamp::FolderStamps;
 pub use self::stamp::Stamp;
 use crate::error::Result;
 use crate::error::copy::copy_of;

@@ -1,12 +1,10 @@
 //! The identity of a file, which is the basis of the rule for change.
 
-use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kseg_io_backends::{Backend, Entry, IoError, Stat};
+use kseg_io_backends::{Backend, IoError, Stat};
 
 use crate::sync::env;
 
@@ -70,35 +68,5 @@ impl PartialEq for Stamp {
     fn eq(&self, other: &Stamp) -> bool {
         let fields = |stat: Stat| (stat, stat.version, stat.revision);
         self.0.map(fields) == other.0.map(fields)
-    }
-}
-
-/// The stamps of the files in a folder, by name.
-#[derive(Debug, Default, PartialEq)]
-pub struct FolderStamps(pub BTreeMap<OsString, Stamp>);
-
-impl FolderStamps {
-    /// Lists `dir`, and returns its entries with their stamps.
-    pub fn list(backend: &dyn Backend, dir: &Path) -> Result<(Vec<Entry>, FolderStamps), IoError> {
-        let entries = backend.names().list(dir)?;
-        let stamps = FolderStamps::of_entries(backend, dir, &entries);
-        Ok((entries, stamps))
-    }
-
-    fn of_entries(backend: &dyn Backend, dir: &Path, entries: &[Entry]) -> FolderStamps {
-        let stamp = |entry: &Entry| {
-            (entry.name.clone(), Stamp::of(backend, &dir.join(&entry.name)).unwrap_or_default())
-        };
-        FolderStamps(entries.iter().map(stamp).collect())
-    }
-
-    /// Returns the stamps of `dir`, or none if it cannot be listed.
-    pub fn of(backend: &dyn Backend, dir: &Path) -> FolderStamps {
-        let names = backend.names().list_names(dir).unwrap_or_default();
-        FolderStamps::of_entries(backend, dir, &names)
-    }
-
-    pub fn get(&self, name: impl Into<OsString>) -> Stamp {
-        self.0.get(&name.into()).copied().unwrap_or_default()
     }
 }
