@@ -41,8 +41,3 @@ impl FileIdentity {
         Err(IoError::new("check", path, io::Error::new(io::ErrorKind::NotFound, cause)))
     }
 }
-
-/// Fails if `path` is known not to lead to `file` any more.
-pub fn check_name(names: &dyn Namespace, file: &dyn RawFile, path: &Path) -> Result<(), IoError> {
-    FileIdentity::of(file).check_name(names, path)
-}

@@ -10,7 +10,7 @@ pub use crate::engine::anchored::DirAnchor;
 #[cfg(all(loom, uring))]
 pub use crate::engine::uring::ring::mailbox::model::BareMailbox;
 pub use crate::file_limit::FileLimit;
-pub use crate::file_name::{FileIdentity, check_name};
+pub use crate::file_name::FileIdentity;
 pub use crate::group::group_size;
 pub use crate::os::bare_ring::{BareReads, bare_ring};
 pub use crate::os::create::filling_new_dirs;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::file_limit::FileLimit;
-use crate::file_name::check_name;
+use crate::file_name::FileIdentity;
 use crate::{Backend, IoError, Namespace, Op, OpenHow, RawFile, Verdict, write_all};
 
 const MAGIC: [u8; 8] = *b"ksegslot";
@@ -135,8 +135,10 @@ impl SlotFile {
     /// After an error, the file has this record or the previous one.
     pub fn store(&mut self, record: &[u8]) -> Result<(), IoError> {
         // Another program may have removed the open file.
-        let kept =
-            self.file.take().filter(|file| check_name(self.backend.names(), &**file, &self.path).is_ok());
+        let kept = self
+            .file
+            .take()
+            .filter(|file| FileIdentity::of(&**file).check_name(self.backend.names(), &self.path).is_ok());
         let file = kept.map_or_else(|| self.open_or_create(record), Ok)?;
 
         self.write_slot(&*file, record)?;

@@ -320,12 +320,6 @@ impl SyncHandle {
         self
     }
 
-    /// Returns the file position up to which this handle requires durability.
-    #[doc(hidden)]
-    pub fn position(&self) -> u64 {
-        self.wanted.upto
-    }
-
     /// Blocks until the bytes are durable and returns the durable mark. Runs the sync on this thread if no
     /// other thread is running one.
     ///
@@ -390,7 +384,7 @@ impl Drop for SyncHandle {
 impl fmt::Debug for SyncHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SyncHandle")
-            .field("position", &self.position())
+            .field("position", &self.wanted.upto)
             .field("answer", &self.check())
             .finish()
     }

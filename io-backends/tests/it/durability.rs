@@ -52,7 +52,7 @@ fn one_sync_completes_all_earlier_handles() {
     assert!(handles.iter().all(|handle| handle.check().is_none()), "no caller has waited yet");
     assert_eq!(metered.calls(Call::Flush, "log").calls, 0);
     let last = append_durable(&log);
-    assert_eq!((last.position(), last.wait().unwrap()), (60, 60));
+    assert_eq!(last.wait().unwrap(), 60);
     for handle in handles {
         assert_eq!(handle.check().unwrap().unwrap(), 60);
         assert_eq!(handle.wait().unwrap(), 60);

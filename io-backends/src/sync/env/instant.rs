@@ -25,11 +25,6 @@ impl Instant {
     }
 
     /// Returns the time from `earlier` to this instant, or zero.
-    pub fn duration_since(&self, earlier: Instant) -> Duration {
-        *self - earlier
-    }
-
-    /// Returns the time from `earlier` to this instant, or zero.
     pub fn saturating_duration_since(&self, earlier: Instant) -> Duration {
         *self - earlier
     }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_format::{Offset, TopicPartition};
-use kseg_io_backends::internal::check_name;
+use kseg_io_backends::internal::FileIdentity;
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, write_all};
 use kseg_journal::Mark;
 
@@ -419,7 +419,10 @@ impl ManifestWriter {
 
     /// Returns whether another program has removed or replaced the open file.
     fn has_lost_file(&self, state: &State) -> bool {
-        state.file.as_deref().is_some_and(|file| check_name(self.backend.names(), file, &self.path).is_err())
+        state
+            .file
+            .as_deref()
+            .is_some_and(|file| FileIdentity::of(file).check_name(self.backend.names(), &self.path).is_err())
     }
 
     fn file(&self, state: &mut State) -> Result<Arc<dyn RawFile>, IoError> {

@@ -198,7 +198,7 @@ impl FlushPacing {
         // Avoid reading the clock for a single writer, which never waits.
         if waited > 0 {
             let ended = Instant::now();
-            let took = ended.duration_since(begun);
+            let took = ended.saturating_duration_since(begun);
             // Let the minimum drift upwards in case flushes have become slower.
             let before = self.quickest + self.quickest / 16 + Duration::from_micros(1);
             self.quickest = if self.ended.is_none() { took } else { took.min(before) };
