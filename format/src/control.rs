@@ -207,8 +207,7 @@ impl EndTransactionMarker {
     }
 
     /// Encodes the marker as a record value.
-    #[doc(hidden)]
-    pub fn encode_value(&self) -> [u8; 6] {
+    fn encode_value(&self) -> [u8; 6] {
         let [a, b, c, d] = self.coordinator_epoch.to_be_bytes();
         [0, 0, a, b, c, d]
     }

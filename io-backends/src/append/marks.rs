@@ -75,8 +75,7 @@ impl Marks {
     }
 
     /// Returns the error that disabled writing, if any.
-    #[doc(hidden)]
-    pub fn fenced_by(&self) -> Option<Arc<IoError>> {
+    pub(crate) fn fenced_by(&self) -> Option<Arc<IoError>> {
         if self.fenced() { self.first.lock().clone() } else { None }
     }
 

@@ -38,10 +38,13 @@ mod world;
 pub use self::{
     locks::*,
     state::*,
-    system::{atomic, expires_early, note_drop, require_system, run_as_job, unless_panics},
+    system::{atomic, expires_early, note_drop, run_as_job, unless_panics},
     threads::*,
     time::*,
 };
+
+#[cfg(all(feature = "simulation", not(loom)))]
+pub(crate) use self::system::require_system;
 
 #[cfg(any(loom, feature = "simulation"))]
 mod instant;

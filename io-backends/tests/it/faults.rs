@@ -161,7 +161,7 @@ fn a_failed_sync_fences_and_is_not_retried() {
         }
         assert_eq!(fixture.reached.total(), before, "a fenced file makes no engine calls");
         assert_eq!((fixture.log.marks().accepted(), fixture.log.marks().durable()), (3000, 2000));
-        assert_eq!(fixture.log.marks().fenced_by().unwrap().to_string(), first.to_string());
+        assert_eq!(fixture.log.flush().unwrap_err().fenced_by().unwrap().to_string(), first.to_string());
         // Accepted bytes remain readable, even if they are not durable.
         let mut bytes = vec![0; 3000];
         assert_eq!(fixture.log.read_at(&mut bytes, 0).unwrap(), 3000);

@@ -177,7 +177,7 @@ fn run(backend: Arc<dyn Backend>, path: &std::path::Path, steps: &[Step]) {
         let marks = log.marks();
         assert_eq!(marks.accepted(), model.len() as u64);
         assert!(marks.durable() <= marks.stable() && marks.stable() <= marks.accepted(), "{marks:?}");
-        assert!(!marks.fenced(), "{:?}", marks.fenced_by());
+        assert!(!marks.fenced(), "{:?}", marks);
     }
 }
 

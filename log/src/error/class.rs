@@ -132,8 +132,7 @@ fn of_io(error: &IoError) -> ErrorClass {
 
 impl Error {
     /// Returns whether stored data is damaged or missing.
-    #[doc(hidden)]
-    pub fn is_damage(&self) -> bool {
+    pub(crate) fn is_damage(&self) -> bool {
         ErrorClass::of(self) == ErrorClass::Corrupt
     }
 

@@ -134,8 +134,8 @@ fn control(base: i64, producer: i64, kind: ControlType) -> BytesMut {
         control: true,
         ..BatchOptions::default()
     });
-    let marker = EndTransactionMarker { committed: true, coordinator_epoch: 0 };
-    builder.append_control(Some(Timestamp::new(1)), kind, &marker.encode_value()).expect("a record");
+    // The value of a marker has its version and the coordinator's epoch.
+    builder.append_control(Some(Timestamp::new(1)), kind, &[0; 6]).expect("a record");
     let mut bytes = BytesMut::new();
     builder.finish(&mut bytes).expect("a batch");
     bytes

@@ -113,4 +113,4 @@ pub fn expires_early(_timeout: Duration) -> bool {
 
 /// Marks a feature that needs the operating system. A loom model panics with `advice`.
 #[inline]
-pub fn require_system(_advice: std::fmt::Arguments<'_>) {}
+pub(crate) fn require_system(_advice: std::fmt::Arguments<'_>) {}

@@ -7,6 +7,7 @@ use bytes::BytesMut;
 use kseg_format::{Batch, Batches, Offset};
 use kseg_io_backends::OpenHow;
 use kseg_log::internal::repair::RepairLog;
+use kseg_log::internal::store::ErrorClass;
 use kseg_log::{Log, Result};
 use kseg_segment::{BatchReader, Finished, ReadAt, Replacement, Segment};
 
@@ -62,7 +63,7 @@ impl KnownDamage {
         };
         let new = match removed.map(|region| copy(log, segment, &**region.file(), &[])) {
             Some(Ok(new)) => new,
-            Some(Err(error)) if !error.is_damage() => return Err(error),
+            Some(Err(error)) if ErrorClass::of(&error) != ErrorClass::Corrupt => return Err(error),
             _ => {
                 let Some(edits) = self.accept_damage(log, segment, extent)? else { return Ok(false) };
                 save_damage(backend, &path, &edits)?;

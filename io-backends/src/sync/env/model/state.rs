@@ -18,7 +18,7 @@ pub fn is_simulated() -> bool {
 
 /// Panics, because the caller needs the operating system. A bare `loom::model` is left to manage that itself.
 #[track_caller]
-pub fn require_system(advice: std::fmt::Arguments<'_>) {
+pub(crate) fn require_system(advice: std::fmt::Arguments<'_>) {
     assert!(!world::with(|world| world.is_checked), "kseg was built with `--cfg loom`: {advice}");
 }
 
