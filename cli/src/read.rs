@@ -161,7 +161,7 @@ pub(crate) fn check_sealed_file(path: &Path) -> Result<()> {
     let Ok(Step::Torn { have, .. }) = scanner.peek() else { return Ok(()) };
     Err(Error::at(
         path,
-        Some(scanner.position()),
+        Some(scanner.position),
         None,
         "a whole batch",
         format!("{have} bytes to the end of the file"),

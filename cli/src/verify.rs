@@ -123,7 +123,7 @@ fn check_closed(dir: &Path) -> Result<()> {
 
 /// Returns whether a closed store has left-over files, or a checkpoint of log starts that lacks a deletion.
 fn has_other_moment(snapshot: &DirSnapshot) -> Result<bool> {
-    for partition in snapshot.partitions() {
+    for partition in snapshot.stored.manifest.partitions.keys() {
         let Some(claim) = snapshot.final_claim(partition) else { continue };
         let first = claim.segments.iter().flatten().next().map(|segment| segment.offsets.start);
         let shown = snapshot.checkpointed(LOG_STARTS, partition).max(first);

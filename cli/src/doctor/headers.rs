@@ -18,7 +18,7 @@ pub(super) fn scan(
 ) -> Option<()> {
     let mut scanner = Scanner::new(open_file(&folder.file(segment.base, FileKind::Log)).ok()?);
     scanner.headers_only(true);
-    while scanner.position() < limit
+    while scanner.position < limit
         && let Step::Batch(header) = scanner.peek().ok()?
     {
         visit(&header);

@@ -54,7 +54,7 @@ fn damaged_end(folder: &Path, name: &str) -> Option<String> {
         match scanner.peek() {
             Ok(Step::Batch(header)) => scanner.advance(&header),
             Ok(Step::End | Step::Torn { .. }) => return None,
-            _ => return Some(format!("{name} has no valid batch at position {}", scanner.position())),
+            _ => return Some(format!("{name} has no valid batch at position {}", scanner.position)),
         }
     }
 }

@@ -48,8 +48,12 @@ pub(crate) fn visit(disk: &dyn Backend, root: impl AsRef<Path>) {
 pub(crate) fn ignore_manifest(disk: &dyn Backend, root: impl AsRef<Path>) {
     let (names, root) = (disk.names(), root.as_ref());
     let snapshot = DirSnapshot::read(disk, root).unwrap();
-    let ends =
-        snapshot.partitions().map(|partition| (partition, snapshot.claim(partition).unwrap().offsets.end));
+    let ends = snapshot
+        .stored
+        .manifest
+        .partitions
+        .keys()
+        .map(|partition| (partition, snapshot.claim(partition).unwrap().offsets.end));
     let ends = print_offsets(Vec::from_iter(ends));
 
     if names.stat(&root.join(HIGH_WATERMARKS)).unwrap().is_none() {

@@ -157,7 +157,9 @@ impl JournalReplay {
         let is_intact = !lacks_frames && lost.is_empty() && self.deferred.is_empty();
         // If the segments are complete, a dry run has found nothing wrong.
         self.journal = !dry_run || !self.incomplete.is_empty() || !is_intact;
-        let (kind, message) = match (self.journal, summary.has_inner_damage()) {
+        // Damage outside the last frame makes the repair save both files.
+        let has_inner_damage = summary.damage.iter().any(|damage| !damage.is_last_frame);
+        let (kind, message) = match (self.journal, has_inner_damage) {
             (false, _) => {
                 (StepKind::Advice, "the segments hold all records of the journal; the next writer removes it")
             }

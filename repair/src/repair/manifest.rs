@@ -100,7 +100,9 @@ pub(super) fn plan_folders(
 
     let awaited = snapshot.awaited_folders(backend);
 
-    for partition in snapshot.partitions().filter(|partition| !awaited.contains(partition)) {
+    for partition in
+        snapshot.stored.manifest.partitions.keys().filter(|partition| !awaited.contains(partition))
+    {
         if scope.single && scope.partitions.iter().all(|(_, selected, _)| selected != partition) {
             continue;
         }

@@ -31,7 +31,7 @@ pub(super) fn directory(backend: &dyn Backend, snapshot: &DirSnapshot, report: &
     }
     add(or_report(snapshot.topic_losses(backend), root, report), report);
 
-    for partition in snapshot.partitions() {
+    for partition in snapshot.stored.manifest.partitions.keys() {
         let folder = root.join(partition.to_string());
         if matches!(backend.names().stat(&folder), Ok(None)) {
             add(or_report(snapshot.partition_losses(backend, partition), &folder, report), report);

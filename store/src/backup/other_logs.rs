@@ -88,7 +88,7 @@ fn is_foreign(backend: &dyn Backend, root: &Path, partition: &TopicPartition) ->
     let folders = snapshot.folders().map_err(Error::storage)?;
     let is_removed = folders.iter().any(|one| one.path == folder && one.state == FolderState::Deleted);
     let is_left_over = snapshot.left_over_names().contains(&&*partition.to_string());
-    let is_deleted = id.flatten().is_some_and(|id| snapshot.has_deleted(id));
+    let is_deleted = id.flatten().is_some_and(|id| snapshot.stored.manifest.deleted.contains(&id));
     if is_listed || (is_removed && !is_left_over) || is_deleted {
         return Ok(false);
     }

@@ -271,8 +271,12 @@ impl Directory {
         let journal = snapshot.journal_loss(backend)?;
         let is_idle = !self.is_locked();
         let mut losses = Vec::new();
-        for partition in
-            snapshot.partitions().filter(|one| self.includes(&one.topic) && !self.is_left_out(one))
+        for partition in snapshot
+            .stored
+            .manifest
+            .partitions
+            .keys()
+            .filter(|one| self.includes(&one.topic) && !self.is_left_out(one))
         {
             losses.extend(snapshot.partition_losses(backend, partition)?);
             if is_idle {

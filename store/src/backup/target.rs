@@ -100,7 +100,9 @@ impl Target {
         // The store may have lost its id. A copy has another directory, and a new store has not deleted these topics.
         let is_same_directory =
             previous.directory.is_some() && previous.directory == directory_identity(source)?;
-        if is_same_directory && previous.topics.values().all(|old| snapshot.has_deleted(old.id)) {
+        if is_same_directory
+            && previous.topics.values().all(|old| snapshot.stored.manifest.deleted.contains(&old.id))
+        {
             return Ok(());
         }
         if previous.store.is_none() && self.shares_records(source) {

@@ -59,7 +59,7 @@ fn check_claims(backend: &dyn Backend, snapshot: &DirSnapshot, partition: &Topic
     if let Some(loss) = snapshot.journal_loss(backend)? {
         return Err(loss.into());
     }
-    for claimed in snapshot.partitions() {
+    for claimed in snapshot.stored.manifest.partitions.keys() {
         if let Some(loss) = snapshot.partition_losses(backend, claimed)?.into_iter().next() {
             return Err(loss.into());
         }

@@ -57,7 +57,7 @@ impl Cursor {
             return Err(partition.outdated(&segment.path));
         }
         cursor.index_entry = hints::seek_offset(&*partition.backend, &mut cursor.scanner, segment, target)?;
-        cursor.opened_at = cursor.scanner.position();
+        cursor.opened_at = cursor.scanner.position;
         if cursor.is_active() && target > segment.base {
             cursor.skip_large_batches(target)?;
         }
@@ -73,17 +73,17 @@ impl Cursor {
         /// The distance that one buffered read covers.
         const DISTANCE_MIN: u64 = 256 << 10;
 
-        if self.scanner.end().saturating_sub(self.scanner.position()) < DISTANCE_MIN {
+        if self.scanner.end().saturating_sub(self.scanner.position) < DISTANCE_MIN {
             return Ok(());
         }
 
-        let mut current = self.scanner.file.header(self.scanner.position())?;
+        let mut current = self.scanner.file.header(self.scanner.position)?;
         while let Some(header) = current
             && header.size() >= BATCH_MIN
             && header.next_offset() < target
             && self.check_offsets(&header).is_ok()
         {
-            let next = self.scanner.file.header(self.scanner.position() + header.size() as u64)?;
+            let next = self.scanner.file.header(self.scanner.position + header.size() as u64)?;
             current = next.filter(|next| next.base_offset() == Some(header.next_offset()));
             if current.is_some() {
                 self.advance(&header);
@@ -103,7 +103,7 @@ impl Cursor {
     pub(super) fn advance(&mut self, header: &BatchHeader) {
         self.floor = header.next_offset();
         self.scanner.advance(header);
-        self.floor_position = self.scanner.position();
+        self.floor_position = self.scanner.position;
     }
 
     /// Moves to the first batch that ends at or after `target`. Stops at the first undecodable header.
@@ -119,7 +119,7 @@ impl Cursor {
 
     /// Moves past any damage before the batch that holds the log `start`. Stays where it is if later records are damaged too.
     pub(super) fn pass_deleted_damage(&mut self, start: Offset) -> Result<()> {
-        let (opened_at, floor) = (self.scanner.position(), self.floor);
+        let (opened_at, floor) = (self.scanner.position, self.floor);
         let floor_position = self.floor_position;
         let is_intact = floor >= start || self.skip_to(start)?.is_some() || self.floor >= start;
         self.floor = floor;
@@ -130,8 +130,8 @@ impl Cursor {
         }
 
         self.scanner.floor = floor.get();
-        while self.scanner.position() < self.scanner.file.data_end()? {
-            match self.scanner.checked(self.scanner.position())? {
+        while self.scanner.position < self.scanner.file.data_end()? {
+            match self.scanner.checked(self.scanner.position)? {
                 Some(header) if header.last_offset() < start => {
                     self.scanner.floor = header.next_offset().get();
                     self.scanner.advance(&header);
@@ -203,7 +203,7 @@ impl Cursor {
     ///
     /// No later batch or segment reveals a raised base offset at the end of the log.
     fn is_raised(&self, header: &BatchHeader) -> bool {
-        if self.is_file || !self.is_active() || self.scanner.position() != self.floor_position {
+        if self.is_file || !self.is_active() || self.scanner.position != self.floor_position {
             return false;
         }
 
@@ -225,7 +225,7 @@ impl Cursor {
     /// Checks that a sealed segment ends at the current position.
     pub(super) fn check_sealed_end(&mut self) -> Result<()> {
         match self.scanner.peek().map_err(|error| self.scanner.error(error, self.floor))? {
-            Step::End if self.scanner.position() == self.segment.size => Ok(()),
+            Step::End if self.scanner.position == self.segment.size => Ok(()),
             Step::End | Step::Batch(_) => Err(self.changed()),
             Step::Torn { have, needed } => Err(self.invalid(
                 needed.map_or("a whole batch".to_owned(), batch_of),
@@ -255,7 +255,7 @@ impl Cursor {
             (_, Some(zeros)) => ("a batch".to_owned(), format!("zeros from {zeros} on")),
             (_, None) => return Ok(()),
         };
-        let only_batch = self.scanner.position() == 0 && matches!(self.scanner.peek(), Ok(Step::Torn { .. }));
+        let only_batch = self.scanner.position == 0 && matches!(self.scanner.peek(), Ok(Step::Torn { .. }));
         match self.scanner.batch_after_tail()? {
             Some(position) => {
                 Err(self.invalid(expected, format!("{found}, and a whole batch at {position}")))
@@ -266,7 +266,7 @@ impl Cursor {
     }
 
     fn invalid(&self, expected: String, found: String) -> ReadError {
-        let (path, position) = (self.segment.path.clone(), self.scanner.position());
+        let (path, position) = (self.segment.path.clone(), self.scanner.position);
         ReadError::InvalidSegment { path, position, offset: self.floor, expected, found }
     }
 }

@@ -72,7 +72,7 @@ impl ValidEnd {
 
     fn scan(mut scanner: Scanner, from: Offset) -> Result<ValidEnd, IoError> {
         let offset = scanner.skip_valid(from, Offset::new(i64::MAX))?;
-        let position = scanner.position();
+        let position = scanner.position;
         let precedes_data = position < scanner.end()
             && scanner.bytes_at(position, BatchHeader::MAX_LEN)?.iter().any(|&byte| byte != 0);
 

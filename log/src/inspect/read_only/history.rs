@@ -54,7 +54,7 @@ impl History {
     }
 
     fn locate(&mut self, cursor: &Cursor) {
-        self.location = Some((cursor.scanner.file.path().clone(), cursor.scanner.position()));
+        self.location = Some((cursor.scanner.file.path().clone(), cursor.scanner.position));
     }
 
     /// Opens `segment` at or before the batch that holds `next`. Reads no index if that batch follows the newest one.
@@ -67,7 +67,7 @@ impl History {
         // Move past the newest batch if the file holds it. This avoids a rescan when there is no index.
         if let (Some(header), Some((path, position))) = (self.headers.last(), &self.location)
             && **path == *cursor.segment.path
-            && *position >= cursor.scanner.position()
+            && *position >= cursor.scanner.position
         {
             cursor.scanner.seek(*position);
             if cursor.scanner.header()? != Some(*header) {

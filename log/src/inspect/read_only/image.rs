@@ -107,7 +107,7 @@ pub fn find_batch_in(
     seek_offset(backend, &mut scanner, &segment, offset)?;
     while let Some(header) = scanner.header()? {
         if header.last_offset() >= offset {
-            return Ok(Some((scanner.position(), header)));
+            return Ok(Some((scanner.position, header)));
         }
         scanner.advance(&header);
     }

@@ -234,11 +234,6 @@ impl Summary {
         self.damage.iter().any(|damage| !damage.may_be_torn)
     }
 
-    /// Returns whether the journal has damage outside its last frame, so that a repair saves both files.
-    pub fn has_inner_damage(&self) -> bool {
-        self.damage.iter().any(|damage| !damage.is_last_frame)
-    }
-
     /// Returns the offsets that the journal has for the partition in `folder`.
     pub fn coverage(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<&Coverage>, IoError> {
         Ok(key(backend, folder)?.and_then(|key| self.partitions.get(&key)))
@@ -314,7 +309,7 @@ impl Missing {
             let mut scanner = Scanner::new(BufferedFile::open(backend, &active.path)?);
             seek_offset(backend, &mut scanner, active, journalled.start)?;
             reached = scanner.skip_valid(segment, journalled.end)?;
-            position = scanner.position();
+            position = scanner.position;
             if reached < journalled.end {
                 remains = examine(&mut scanner, reached, coverage)?;
             }

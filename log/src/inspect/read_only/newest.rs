@@ -74,7 +74,7 @@ fn check_partition(backend: &dyn Backend, root: &Path, folder: &Path, lost: &Ran
 fn unwritten_end(backend: &dyn Backend, segment: &SegmentFile) -> Result<Option<Offset>> {
     let mut scanner = Scanner::new(BufferedFile::open(backend, &segment.path)?);
     let end = scanner.skip_valid(segment.base, Offset::new(i64::MAX))?;
-    let position = scanner.position();
+    let position = scanner.position;
     if scanner.file.data_end()? <= position {
         return Ok(Some(end));
     }

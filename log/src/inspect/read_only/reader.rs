@@ -415,7 +415,7 @@ impl LogReader {
         self.last_in_segment = Some(header.last_offset());
         self.has_read = true;
         self.history.push(header, cursor);
-        let position = cursor.scanner.position();
+        let position = cursor.scanner.position;
         cursor.advance(&header);
         let path = &cursor.segment.path;
         // The verified bytes are still buffered, so this does not read the file again.

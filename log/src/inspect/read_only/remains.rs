@@ -97,12 +97,12 @@ impl Inspector {
 
 /// Examines the rest of the file. The scanner is at an invalid batch, which should start at `offset`.
 pub(super) fn examine(scanner: &mut Scanner, offset: Offset, journal: &Coverage) -> Result<Remains, IoError> {
-    let start = scanner.position();
+    let start = scanner.position;
     let mut first_intact = None;
     let mut end = offset;
 
     scanner.floor = offset.get();
-    while scanner.position() < scanner.file.data_end()?
+    while scanner.position < scanner.file.data_end()?
         && let Some(position) = scanner.skip_damage()?
     {
         first_intact.get_or_insert(position);

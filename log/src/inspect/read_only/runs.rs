@@ -111,7 +111,7 @@ impl BatchRuns {
                 SegmentFile { base: *base, next_base: None, path: path.clone(), size: scanner.end() };
             scanner.headers_only(true);
             seek_offset(backend, scanner, &segment, wanted.start)?;
-            if scanner.position() > 0 {
+            if scanner.position > 0 {
                 *floor = scanner.header()?.map_or(*base, |header| first_offset(&header));
             }
             while let Some(header) = scanner.header()?.filter(|header| header.last_offset() < wanted.start) {
@@ -119,7 +119,7 @@ impl BatchRuns {
                 scanner.advance(&header);
             }
         }
-        runs.position = runs.scanner.position();
+        runs.position = runs.scanner.position;
         Ok(runs)
     }
 

@@ -95,11 +95,6 @@ impl Scanner {
         self.file.path()
     }
 
-    /// Returns the current byte position.
-    pub fn position(&self) -> u64 {
-        self.position
-    }
-
     /// Returns the size of the file when it was opened.
     pub(super) fn end(&self) -> u64 {
         self.file.size

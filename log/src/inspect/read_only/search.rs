@@ -30,7 +30,7 @@ pub struct LookupStep {
 impl From<Cursor> for LookupStep {
     fn from(cursor: Cursor) -> Self {
         let Cursor { segment, scanner, opened_at, index_entry, time_entry, .. } = cursor;
-        Self { path: segment.path, time_entry, index_entry, scanned: opened_at..scanner.position() }
+        Self { path: segment.path, time_entry, index_entry, scanned: opened_at..scanner.position }
     }
 }
 
@@ -136,7 +136,7 @@ pub(super) fn first_record(
         }
 
         // A time index may be shortened, so only a scan from its last entry to the end proves the largest timestamp.
-        let is_proven = target.is_some() && !is_older && cursor.scanner.position() == segment.size;
+        let is_proven = target.is_some() && !is_older && cursor.scanner.position == segment.size;
         if is_proven && let Some(stamp) = stamp {
             layout.max_timestamps.lock().insert(segment.base, (stamp, max_timestamp));
         }

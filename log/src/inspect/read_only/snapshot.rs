@@ -437,11 +437,6 @@ impl DirSnapshot {
         )
     }
 
-    /// Returns the partitions that must exist.
-    pub fn partitions(&self) -> impl Iterator<Item = &TopicPartition> {
-        self.stored.manifest.partitions.keys()
-    }
-
     pub fn claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
         self.stored.manifest.partitions.get(partition)
     }
@@ -469,11 +464,6 @@ impl DirSnapshot {
     /// Returns the number of deleted topics, or `None` if the manifest may not know all topics.
     pub fn deletions(&self) -> Option<u64> {
         (self.stored.condition == Condition::Current).then_some(self.stored.manifest.deletions)
-    }
-
-    /// Returns whether this store has a record of deleting the topic `id`.
-    pub fn has_deleted(&self, id: Uuid) -> bool {
-        self.stored.manifest.deleted.contains(&id)
     }
 
     /// Returns whether this store can have deleted the topic `id` since it had counted `deletions`.
