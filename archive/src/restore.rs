@@ -213,7 +213,8 @@ impl Restore {
                 }
                 other => other.into(),
             })?;
-        let mut report = self.fill(Target::new(store.backend.clone(), import.staging()), state, progress)?;
+        let mut report =
+            self.fill(Target::new(store.backend.clone(), import.staging.clone()), state, progress)?;
         let (recovery, ids) = import.finish()?;
 
         report.warnings.extend(recovery.warnings);

@@ -50,7 +50,7 @@ struct CachedFile {
 impl CachedFile {
     /// Reads the file, unless it is unchanged since the last call.
     fn refresh(&mut self, names: &dyn Namespace) -> Result<()> {
-        let stat = names.stat(self.file.path())?;
+        let stat = names.stat(&self.file.path)?;
         let version = |stat: &Option<Stat>| stat.as_ref().map(|stat| stat.version);
         if stat.is_none() || stat != self.stat || version(&stat) != version(&self.stat) {
             self.offsets = self.file.read(names).map_err(from_log_error)?;
@@ -91,7 +91,7 @@ impl Checkpoints {
         let mut file = OffsetCheckpoint::new(dir.join(CLEANER_OFFSETS));
         let backend = self.backend(dir);
         let names = backend.names();
-        with_cleaner_checkpoint(dir, || match names.stat(file.path())? {
+        with_cleaner_checkpoint(dir, || match names.stat(&file.path)? {
             None => file.write(names, []).map_err(from_log_error),
             Some(_) if checks => file.read(names).map(drop).map_err(from_log_error),
             Some(_) => Ok(()),

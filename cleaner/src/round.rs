@@ -234,7 +234,7 @@ impl Cleaner {
         pace: &dyn Pace,
         backlog: &dyn Fn() -> Backlog,
     ) -> Result<Round> {
-        let log = rewrite.log();
+        let log = rewrite.log;
         let pace = Urgent { pace, backlog };
         loop {
             let listed = bases(log)?;

@@ -122,7 +122,7 @@ pub(crate) struct Writer<'l> {
 
 impl<'l> Writer<'l> {
     fn new(rewrite: &'l Rewrite<'l>) -> Self {
-        let swap_bytes = u64::try_from(rewrite.log().config().segment_size_max()).unwrap_or(0);
+        let swap_bytes = u64::try_from(rewrite.log.config().segment_size_max()).unwrap_or(0);
         Writer { rewrite, output: None, complete: Default::default(), swap_bytes, segments_written: 0 }
     }
 
@@ -157,7 +157,7 @@ impl<'l> Writer<'l> {
         }
 
         // The next copy may need that space.
-        let log = self.rewrite.log();
+        let log = self.rewrite.log;
         let is_short = |free: u64| {
             free / 2 < log.compaction_space() || (freed > 0 && free / 2 < self.swap_bytes.min(FREED_MAX))
         };

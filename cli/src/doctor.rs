@@ -250,7 +250,7 @@ fn check_node(
     let log = quorum::check(ensemble, report);
     assignment::check(ensemble, log.as_ref(), report);
     let log = log.map(|(log, _)| log);
-    if log.as_ref().is_some_and(|log| log.skipped().is_some()) {
+    if log.as_ref().is_some_and(|log| log.skipped.is_some()) {
         report.doubt(&[
             Kind::TopicId,
             Kind::MissingPartition,

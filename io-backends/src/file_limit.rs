@@ -15,7 +15,8 @@ const UNCHECKED_MAX: usize = 1 << 20;
 /// The limit of one kind of file. Its readers and writers share it, so that no file is written that would be refused.
 #[derive(Clone, Copy, Debug)]
 pub struct FileLimit {
-    size_max: u64,
+    /// The largest size in bytes.
+    pub size_max: u64,
     /// The memory that the parsed contents can take, per byte of the file.
     expansion: usize,
 }
@@ -24,11 +25,6 @@ impl FileLimit {
     /// Creates the limit for files of up to `size_max` bytes, whose parsed contents take up to `expansion` times their size.
     pub const fn new(size_max: u64, expansion: usize) -> FileLimit {
         FileLimit { size_max, expansion }
-    }
-
-    /// Returns the largest size in bytes.
-    pub const fn size_max(self) -> u64 {
-        self.size_max
     }
 
     /// Reads a file for parsing, or returns `None` if it does not exist.

@@ -705,7 +705,7 @@ impl Resuming {
 
         // The point follows the flags.
         let point = stored.manifest.resume_points.values().next()?[1..].first_chunk()?;
-        Some(ResumePoint::from_bytes(point).next_offset().get())
+        Some(ResumePoint::from_bytes(point).next_offset.get())
     }
 }
 

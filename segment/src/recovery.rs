@@ -109,7 +109,7 @@ impl Segment {
         overflow: Overflow,
         each: &mut dyn FnMut(u64, CheckedBatch<'_>),
     ) -> Result<Checked> {
-        if point.is_some_and(|point| point.base_offset() != self.base || point.size > self.size()) {
+        if point.is_some_and(|point| point.base != self.base || point.size > self.size()) {
             return Err(self.refused("the resume point is outside the segment; check the whole segment"));
         }
 

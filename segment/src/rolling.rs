@@ -135,7 +135,7 @@ impl RollingLog {
         let (active, next_offset, cut) = match sealed.pop() {
             Some(last) => {
                 names.sync_dir(dir)?;
-                resume.take_if(|point| point.base_offset() != last.base_offset());
+                resume.take_if(|point| point.base != last.base_offset());
 
                 let recovered = recover(&last, resume)?;
                 last.activate()?;
@@ -388,7 +388,7 @@ impl RollingLog {
         assert!(self.is_resume_point_due, "only durable batches are recorded");
         self.is_resume_point_due = false;
 
-        let point = self.active.resume_point()?.filter(|point| point.next_offset() == self.next_offset);
+        let point = self.active.resume_point()?.filter(|point| point.next_offset == self.next_offset);
         match self.active.flush_indexes() {
             Ok(()) => self.claim.resume = point,
             Err(error) if error.has_verdict(Verdict::NoSpace) => {}

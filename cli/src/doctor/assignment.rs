@@ -47,7 +47,7 @@ pub(super) fn check(ensemble: &Ensemble<'_>, log: Option<&(NodeAssignment, bool)
     let is_running = ensemble.is_running();
     for (partition, copies) in &folders {
         // Kafka sets aside the folder of an earlier topic before it looks for duplicates.
-        let expected = log.and_then(|(log, _)| log.topic_id(&partition.topic));
+        let expected = log.and_then(|(log, _)| log.topic_ids.get(&partition.topic).copied());
         let is_stray = |folder: &Folder<'_>| {
             topic_id(&folder.path).ok().flatten().zip(expected).is_some_and(|(a, b)| a != b)
         };
@@ -143,7 +143,7 @@ pub(super) fn check(ensemble: &Ensemble<'_>, log: Option<&(NodeAssignment, bool)
             continue;
         }
         // Checkpoints have no topic ids, so their entry may be that of an earlier topic of this name.
-        let (name, id) = (&replica.partition.topic, log.topic_id(&replica.partition.topic));
+        let (name, id) = (&replica.partition.topic, log.topic_ids.get(&replica.partition.topic).copied());
         let has_predecessor = replica.has_predecessor
             || former.iter().any(|(partition, old)| *partition == replica.partition && Some(*old) != id);
         let has_existed =
@@ -232,7 +232,7 @@ impl Check<'_> {
     ) -> bool {
         // The damage check reports a malformed file.
         let Ok(found) = topic_id(&folder.path) else { return false };
-        let expected = self.log.topic_id(&partition.topic);
+        let expected = self.log.topic_ids.get(&partition.topic).copied();
         if found == expected && replica.is_some() {
             return true;
         }

@@ -103,7 +103,7 @@ fn check_newer(log: &NodeAssignment, report: &mut Report) {
     if let Some(newer) = log.newer {
         note_newer(&format!("the rules of releases after {KAFKA}"), newer, report);
     }
-    if let Some(skipped) = log.skipped() {
+    if let Some(skipped) = log.skipped {
         note_newer("metadata records that may change replica assignments", skipped, report);
     }
 }
@@ -219,7 +219,7 @@ fn check_files(ensemble: &Ensemble<'_>, dir: &Dir, log: Option<&NodeAssignment>,
         );
     }
     if let Some(expected) =
-        log.and_then(NodeAssignment::voter_directory).filter(|&id| dir.meta.is_some() && dir.id() != Some(id))
+        log.and_then(|log| log.voter_directory).filter(|&id| dir.meta.is_some() && dir.id() != Some(id))
     {
         report
             .add(

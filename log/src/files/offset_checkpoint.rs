@@ -26,7 +26,8 @@ const DAMAGED: &str = ".damaged";
 /// `<name>.damaged`, or `<name>.damaged.1` and so on if that exists. Kafka ignores these copies.
 #[derive(Debug)]
 pub struct OffsetCheckpoint {
-    path: PathBuf,
+    /// The file's path.
+    pub path: PathBuf,
     /// The parse error from the last read. Cleared by a write.
     damage: Option<CheckpointError>,
 }
@@ -35,11 +36,6 @@ impl OffsetCheckpoint {
     /// Creates a handle for the file at `path`, which need not exist. This does no I/O.
     pub fn new(path: impl Into<PathBuf>) -> OffsetCheckpoint {
         OffsetCheckpoint { path: path.into(), damage: None }
-    }
-
-    /// Returns the file's path.
-    pub fn path(&self) -> &Path {
-        &self.path
     }
 
     /// Returns the parse error from the last read, including its line number. A successful write clears it.
@@ -146,7 +142,7 @@ impl OffsetCheckpoint {
 
 /// Makes a durable backup of the file, unless an identical backup exists.
 fn keep(names: &dyn Namespace, path: &Path) -> Result<()> {
-    let Some(bytes) = names.read(path, file_limits::CHECKPOINT.size_max())? else { return Ok(()) };
+    let Some(bytes) = names.read(path, file_limits::CHECKPOINT.size_max)? else { return Ok(()) };
     let mut number: u64 = 0;
     loop {
         let mut name = path.as_os_str().to_os_string();
@@ -159,7 +155,7 @@ fn keep(names: &dyn Namespace, path: &Path) -> Result<()> {
             }
             Some(there)
                 if there.len == bytes.len() as u64
-                    && names.read(&kept, file_limits::CHECKPOINT.size_max())?.as_deref() == Some(&bytes) => {}
+                    && names.read(&kept, file_limits::CHECKPOINT.size_max)?.as_deref() == Some(&bytes) => {}
             Some(_) => {
                 number += 1;
                 continue;

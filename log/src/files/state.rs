@@ -37,7 +37,7 @@ use crate::own_files::parent_of;
 pub struct LogState {
     pub(crate) log_start: Offset,
     /// The durable end. It may lag, but never passes a record that is not durable.
-    pub(crate) recovery_point: Offset,
+    pub recovery_point: Offset,
     pub(crate) high_watermark: Offset,
     /// The offset from which a power loss can have damaged the indexes of sealed segments.
     pub(crate) indexed_end: Offset,
@@ -46,7 +46,9 @@ pub struct LogState {
     /// The offset from which each segment reaches the next one. `None` unless the last writer protected its durable records.
     pub complete_from: Option<Offset>,
     /// The base offset and size of the last segment at a clean close. That segment can have grown since.
-    pub(crate) closed_at: Option<(Offset, u64)>,
+    ///
+    /// The recovery point was then the log end. Records that were appended just before a power loss can follow it.
+    pub closed_at: Option<(Offset, u64)>,
 }
 
 /// The base offsets and sizes of a folder's files of one kind, in order.
@@ -82,20 +84,6 @@ impl LogState {
         complete_from: None,
         closed_at: None,
     };
-
-    pub fn recovery_point(&self) -> Offset {
-        self.recovery_point
-    }
-
-    /// Returns the log end offset, if the log was closed cleanly. Records that were appended just before a power loss can follow it.
-    pub fn closed_end(&self) -> Option<Offset> {
-        self.closed_at.map(|_| self.recovery_point)
-    }
-
-    /// Returns whether the log was closed with a last segment of this `base` offset and `size`.
-    pub fn is_closed_at(&self, base: Offset, size: u64) -> bool {
-        self.closed_at == Some((base, size))
-    }
 
     /// Returns the file's contents for a log that another call than its open has changed, and that now ends at `end`.
     pub fn changed_to(&self, end: Offset) -> Vec<u8> {

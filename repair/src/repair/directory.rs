@@ -679,7 +679,7 @@ impl Repair {
             ClusterMetadata::read(&*self.backend, self.sources.metadata_dir.as_ref().unwrap_or(root))
                 .ok()
                 .flatten()
-                .filter(|metadata| metadata.skipped().is_none())
+                .filter(|metadata| metadata.skipped.is_none())
         });
         let mut draft = Draft::default();
         if let Some(Err(shared)) = context.config.as_ref().map(|config| config.check_unique_ids(root)) {

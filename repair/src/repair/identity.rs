@@ -75,7 +75,7 @@ pub(super) fn plan(backend: &dyn Backend, repair: &Repair, scope: &Scope) -> Res
     let proven = own.as_ref().or(agreed).filter(|_| !scope.single).and_then(|meta| {
         let log = NodeAssignment::read(backend, log_dir, meta.node_id?)
             .ok()?
-            .filter(|log| log.skipped().is_none())?;
+            .filter(|log| log.skipped.is_none())?;
         let directory_id = directory_id(backend, scope, &log)?;
         let is_taken = others
             .iter()
@@ -118,14 +118,14 @@ fn directory_id(backend: &dyn Backend, scope: &Scope, log: &NodeAssignment) -> O
     let mut here = BTreeSet::new();
     for (dir, partition, _) in scope.partitions.iter().filter(|(_, _, kind)| *kind == DirKind::Current) {
         if partition.topic == CLUSTER_METADATA_TOPIC {
-            if log.voter_directory().is_some() {
-                return Some(log.voter_directory());
+            if log.voter_directory.is_some() {
+                return Some(log.voter_directory);
             }
             continue;
         }
         let file = backend.names().read(&dir.join(PartitionMetadata::FILE_NAME), SIDE_FILE_MAX).ok()?;
         let found = file.and_then(|bytes| PartitionMetadata::parse(&bytes).ok());
-        if found.is_some_and(|found| Some(found.topic_id) != log.topic_id(&partition.topic)) {
+        if found.is_some_and(|found| Some(found.topic_id) != log.topic_ids.get(&partition.topic).copied()) {
             return None;
         }
         here.insert(partition);

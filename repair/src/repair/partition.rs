@@ -183,7 +183,7 @@ impl Partition<'_> {
         self.plan_epochs(&stored_epochs, remote_epochs, replay.epochs, start..end, &mut side)?;
         match state {
             None => side.set_aside(dir.join(STATE), "it is damaged; the log will start at its first segment"),
-            Some(Some(state)) if state.recovery_point() > end => {
+            Some(Some(state)) if state.recovery_point > end => {
                 side.replace(dir.join(STATE), state.changed_to(end), "lower the offsets to the log end")
             }
             Some(Some(state)) if state.claimed_start().is_some_and(|claimed| claimed < start) => side
@@ -469,7 +469,7 @@ impl Partition<'_> {
     ) -> Result<Survey> {
         let files = &self.files;
         let mut reached = self.reached.clone();
-        reached.extend(state.map(|state| state.recovery_point()));
+        reached.extend(state.map(|state| state.recovery_point));
         // An unreadable checkpoint is no evidence.
         reached.extend(kseg_segment::RollingLog::checkpointed_end(files.backend, files.dir).unwrap_or(None));
         reached.extend(indexed.values().flatten().map(|entry| entry.last_offset.next()).max());
@@ -516,7 +516,7 @@ impl Partition<'_> {
         // A clean shutdown records the exact log end. It is stale if any other file shows a later write.
         // A broker ignores the state file, so that counts only for a log without checkpoints in its data directory.
         let closed_end = if self.reached.is_empty() {
-            state.and_then(|state| state.closed_end())
+            state.filter(|state| state.closed_at.is_some()).map(|state| state.recovery_point)
         } else {
             self.closed_end
         };

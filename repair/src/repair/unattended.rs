@@ -153,13 +153,13 @@ fn plan_damaged(
     awaits_replay: bool,
 ) -> Result<Draft> {
     // The plan reads the manifest's file.
-    dir.manifest().sync()?;
-    options(backend).plan_unopened(dir.path(), partition, dir.config(), dir.was_clean(), awaits_replay)
+    dir.manifest.sync()?;
+    options(backend).plan_unopened(dir.path, partition, dir.config(), dir.was_clean, awaits_replay)
 }
 
 fn apply(dir: RepairDir<'_>, backend: &Arc<dyn Backend>, actions: Vec<Action>) -> Result<()> {
     actions.into_iter().try_for_each(|action| match action {
-        Action::UpdateManifest(_, updates) => manifest::record(dir.manifest(), updates),
+        Action::UpdateManifest(_, updates) => manifest::record(dir.manifest, updates),
         other => other.apply(backend),
     })
 }
@@ -172,8 +172,8 @@ fn options(backend: &Arc<dyn Backend>) -> Repair {
 
 /// Plans to replace the damaged batches below the log start, and stores their deletion.
 fn plan_deleted(dir: RepairDir<'_>, backend: &dyn Backend, partition: &TopicPartition) -> Result<Draft> {
-    let folder = dir.path().join(partition.to_string());
-    let claim = dir.manifest().read(|manifest| manifest.partitions.get(partition).cloned());
+    let folder = dir.path.join(partition.to_string());
+    let claim = dir.manifest.read(|manifest| manifest.partitions.get(partition).cloned());
     let claimed = claim.unwrap_or_default().offsets;
     let start = claimed.start.max(deleted_before(backend, &folder)?);
 
@@ -199,7 +199,7 @@ fn plan_deleted(dir: RepairDir<'_>, backend: &dyn Backend, partition: &TopicPart
         let path = files.path(base, FileKind::Log);
         let edits = deleted.iter().map(|damage| damage.edit.clone()).collect();
         draft.note(StepKind::Rebuild, &path, "remove damaged records that were already deleted");
-        check_space(backend, dir.path(), files.size(base, FileKind::Log))?;
+        check_space(backend, dir.path, files.size(base, FileKind::Log))?;
         draft.actions.push(Action::Rewrite(path, edits, Save::Damage));
     }
     Ok(draft)

@@ -617,13 +617,13 @@ impl<'a> Partition<'a> {
             return RollingLog::checkpointed_end(self.backend, self.dir).ok()?;
         };
 
-        let Some(last) = self.segments.len().checked_sub(1) else { return Some(state.recovery_point()) };
+        let Some(last) = self.segments.len().checked_sub(1) else { return Some(state.recovery_point) };
 
         // A replica's truncation inside a batch leaves the log end above the last record.
         let size = self.backend.names().stat(&self.path(last)).ok()??.len;
-        let is_as_closed =
-            state.complete_from.is_none() && state.is_closed_at(Offset::new(self.segments[last].0), size);
-        (!is_as_closed).then(|| state.recovery_point())
+        let is_as_closed = state.complete_from.is_none()
+            && state.closed_at == Some((Offset::new(self.segments[last].0), size));
+        (!is_as_closed).then_some(state.recovery_point)
     }
 
     fn snapshot(&self, offset: i64) -> Option<Vec<SnapshotEntry>> {

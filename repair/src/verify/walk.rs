@@ -120,7 +120,7 @@ impl<'a> Walk<'a> {
         match header.codec() {
             Ok(codec) if !codec.is_enabled() => Err(IoError::new(
                 "decode",
-                self.scanner.path(),
+                &*self.scanner.file.path,
                 io::Error::other(DecodeError::CodecDisabled { codec }),
             )),
             _ => self.bytes(position, header.size()),
@@ -158,7 +158,7 @@ impl<'a> Walk<'a> {
 
         match find(self.decodable(position, header)?) {
             Err(error) if error.is_limit() => {
-                Err(IoError::new("decode", self.scanner.path(), io::Error::other(error))
+                Err(IoError::new("decode", &*self.scanner.file.path, io::Error::other(error))
                     .with_range(position, header.size() as u64))
             }
             found => Ok(found.unwrap_or(None)),
@@ -340,7 +340,7 @@ impl<'a> Walk<'a> {
     fn note_unchecked(&mut self, position: u64, header: &BatchHeader, limit: &DecodeError) {
         let finding = self.unchecked.take().unwrap_or_else(|| {
             let message = format!("{limit}; the checksum is valid, but the records were not checked");
-            Finding::new(Problem::Limit, self.scanner.path(), message)
+            Finding::new(Problem::Limit, &*self.scanner.file.path, message)
         });
 
         let offsets = span(header);

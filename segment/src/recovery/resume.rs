@@ -15,9 +15,12 @@ use crate::segment::Segment;
 /// [`Segment::flush_indexes`] have succeeded after that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResumePoint {
-    base: Offset,
-    pub(super) size: u64,
-    pub(super) next_offset: Offset,
+    /// The base offset of the segment.
+    pub base: Offset,
+    /// The size of the batches before the point.
+    pub size: u64,
+    /// The offset after those batches.
+    pub next_offset: Offset,
     /// The position of the last batch, and the checksum of its first bytes.
     last_batch: (u32, u32),
     pub(super) largest: TimestampOffset,
@@ -28,21 +31,6 @@ pub struct ResumePoint {
 impl ResumePoint {
     /// The size of an encoded point in bytes.
     pub const LEN: usize = 60;
-
-    /// Returns the base offset of the segment.
-    pub fn base_offset(&self) -> Offset {
-        self.base
-    }
-
-    /// Returns the size of the batches before the point.
-    pub fn position(&self) -> u64 {
-        self.size
-    }
-
-    /// Returns the offset after those batches.
-    pub fn next_offset(&self) -> Offset {
-        self.next_offset
-    }
 
     /// Encodes the point, without a checksum.
     pub fn to_bytes(&self) -> [u8; Self::LEN] {

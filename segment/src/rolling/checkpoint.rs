@@ -114,7 +114,7 @@ impl Claim {
         }
 
         let point = ResumePoint::from_bytes(encoded);
-        let (base, position, end) = (point.base_offset(), point.position(), point.next_offset());
+        let (base, position, end) = (point.base, point.size, point.next_offset);
         Some(Claim { sealed: None, base, position, end, resume: Some(point) })
     }
 

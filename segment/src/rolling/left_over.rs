@@ -49,7 +49,7 @@ impl LeftOver {
         }
 
         let is_closed =
-            claim.position == 0 || claim.resume.is_some_and(|point| point.next_offset() == claim.end);
+            claim.position == 0 || claim.resume.is_some_and(|point| point.next_offset == claim.end);
         if is_closed && sizes.get(&claim.base) == Some(&claim.position) {
             for &base in sizes.keys().chain(&listing.indexed).filter(|&&base| base > claim.base) {
                 let is_left_over = match sizes.get(&base) {

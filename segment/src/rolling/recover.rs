@@ -31,7 +31,7 @@ struct Found {
 /// Finds the end of the valid batches. A gap in the offsets counts as damage, because no checksum covers a base offset.
 fn check(segment: &Segment, point: Option<&ResumePoint>) -> Result<Found> {
     let base = segment.base_offset();
-    let mut next_offset = point.map_or(base, ResumePoint::next_offset);
+    let mut next_offset = point.map_or(base, |point| point.next_offset);
 
     let mut gap = None;
     let mut each = |position, batch: CheckedBatch<'_>| {

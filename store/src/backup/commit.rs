@@ -210,7 +210,7 @@ fn apply(backend: &dyn Backend, dir: &Path, manifest: &BackupManifest, resumed: 
     // These files are copied, so that the steps can be repeated.
     let read = |name: &str| {
         let missing = || IoError::new("read", staging.join(name), std::io::ErrorKind::NotFound.into());
-        names.read(&staging.join(name), super::FILE_LIMIT.size_max())?.ok_or_else(missing)
+        names.read(&staging.join(name), super::FILE_LIMIT.size_max)?.ok_or_else(missing)
     };
     let files = Vec::from_iter(
         names_in(names.list(&staging)?).into_iter().filter(|name| name != LogDir::TOPICS_FILE),

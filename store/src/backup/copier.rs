@@ -472,7 +472,7 @@ fn read_index(source: &dyn Source, path: &Path) -> Result<Vec<u8>, IoError> {
         file => file?,
     };
     let len = file.len()?;
-    if len > FILE_LIMIT.size_max() {
+    if len > FILE_LIMIT.size_max {
         return Err(IoError::new("read", path, ErrorKind::FileTooLarge.into()));
     }
     let mut contents = vec![0; len as usize];

@@ -519,10 +519,10 @@ fn inspect(backend: &dyn Backend, path: &Path, may_create: bool, found: &mut Fin
         }
         DirContents::DataDir => {
             let snapshot = DirSnapshot::read(backend, path)?;
-            found.is_live_copy = snapshot.state() == DirState::CopyOfOpen;
+            found.is_live_copy = snapshot.state == DirState::CopyOfOpen;
 
             // In a copy, a folder can belong to a topic that the other files do not list.
-            if snapshot.state() == DirState::CopyOverOpen {
+            if snapshot.state == DirState::CopyOverOpen {
                 return Ok(base_config());
             }
             // The open checks the rest under its lock.

@@ -51,7 +51,7 @@ impl ReadOnlyStore {
         }
 
         let import = Import::begin(self.backend.clone(), path.as_ref(), vec![name.to_owned()])?;
-        backup::copy_directory(source, &import.staging(), &mut |_, _| {})?;
+        backup::copy_directory(source, &import.staging, &mut |_, _| {})?;
         Ok(import.finish()?.0)
     }
 }
@@ -61,6 +61,8 @@ impl ReadOnlyStore {
 pub struct Import {
     store: Store,
     topics: Vec<String>,
+    /// The path at which the caller must create a closed store with the topics.
+    pub staging: PathBuf,
 }
 
 impl Import {
@@ -82,19 +84,16 @@ impl Import {
                 )));
             }
         }
-        Ok(Import { store, topics })
-    }
 
-    /// Returns the path at which the caller must create a closed store with the topics.
-    pub fn staging(&self) -> PathBuf {
         // A store cannot be directly inside another one.
-        self.store.path().join(RESTORE_STAGING).join("store")
+        let staging = store.path().join(RESTORE_STAGING).join("store");
+        Ok(Import { store, topics, staging })
     }
 
     /// Moves the topics into the store, and closes it. Returns the report of its recovery, and the new id of each topic.
     pub fn finish(self) -> Result<(RecoveryReport, BTreeMap<String, Uuid>)> {
         let catalog = &self.store.shared.catalog;
-        let staged = Directory::new(catalog.backend.clone(), &self.staging());
+        let staged = Directory::new(catalog.backend.clone(), &self.staging);
         let mut ids = BTreeMap::new();
         for name in &self.topics {
             // If the rollback fails too, the next open repeats it.

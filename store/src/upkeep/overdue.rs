@@ -127,7 +127,7 @@ fn is_due(
 
 fn claimed_segments(catalog: &Catalog, partition: &TopicPartition) -> Vec<SegmentClaim> {
     let Ok(dir) = RepairDir::of(&catalog.dir) else { return Vec::new() };
-    let segments = dir.manifest().read(|manifest| manifest.partitions.get(partition)?.segments.clone());
+    let segments = dir.manifest.read(|manifest| manifest.partitions.get(partition)?.segments.clone());
     segments.unwrap_or_default()
 }
 

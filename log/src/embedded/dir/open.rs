@@ -217,7 +217,7 @@ impl StoreFiles {
         let had_damaged_manifest = snapshot.manifest_damage().is_some();
         let had_altered_topics = snapshot.has_altered_topics();
         let had_journal = kseg_journal::internal::FILE_NAMES.iter().any(|name| snapshot.has_file(name));
-        let was_live_copy = snapshot.state() == DirState::CopyOfOpen;
+        let was_live_copy = snapshot.state == DirState::CopyOfOpen;
         let (identity, modified) = (snapshot.identity(), snapshot.modified_ns());
         let is_parked = |entry: &Entry| entry.name.as_encoded_bytes().starts_with(PENDING_PREFIX.as_bytes());
         let may_have_parked = (had_journal && !snapshot.has_spent_journal)

@@ -63,48 +63,45 @@ pub trait Repairer: std::fmt::Debug + Sync + std::panic::RefUnwindSafe {
 
 /// A data directory, for the repair of partitions that are not open.
 #[derive(Clone, Copy)]
-pub struct RepairDir<'a>(pub(crate) &'a DirInner);
+pub struct RepairDir<'a> {
+    inner: &'a DirInner,
+    /// The directory's path.
+    pub path: &'a Path,
+    /// The writer of the manifest.
+    pub manifest: &'a ManifestWriter,
+    /// Whether the previous shutdown was clean.
+    pub was_clean: bool,
+}
 
 impl<'a> RepairDir<'a> {
+    pub(crate) fn new(inner: &'a DirInner) -> Self {
+        RepairDir { inner, path: &inner.path, manifest: &inner.shared.store.manifest, was_clean: inner.clean }
+    }
+
     /// Returns the view of `dir`. Fails if it is offline.
     pub fn of(dir: &'a LogDir) -> Result<Self> {
         dir.inner.shared.health.check()?;
-        Ok(RepairDir(&dir.inner))
-    }
-
-    /// Returns the directory's path.
-    pub fn path(self) -> &'a Path {
-        &self.0.path
+        Ok(RepairDir::new(&dir.inner))
     }
 
     /// Ties `backend` to the directory that was locked.
     pub fn anchored(self, backend: Arc<dyn Backend>) -> Arc<dyn Backend> {
-        self.0.shared.anchor.wrap_relieved(backend)
-    }
-
-    /// Returns the writer of the manifest.
-    pub fn manifest(self) -> &'a ManifestWriter {
-        &self.0.shared.store.manifest
+        self.inner.shared.anchor.wrap_relieved(backend)
     }
 
     /// Returns a copy of the topics' settings.
     pub fn config(self) -> ConfigResolver {
-        self.0.config.lock().clone()
-    }
-
-    /// Returns whether the previous shutdown was clean.
-    pub fn was_clean(self) -> bool {
-        self.0.clean
+        self.inner.config.lock().clone()
     }
 
     /// Makes all later recoveries fill a gap before journalled records.
     pub fn accept_gaps(self) {
-        self.0.shared.settings.accept_gaps();
+        self.inner.shared.settings.accept_gaps();
     }
 }
 
 impl std::fmt::Debug for RepairDir<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("RepairDir").field(&self.path()).finish()
+        f.debug_tuple("RepairDir").field(&self.path).finish()
     }
 }

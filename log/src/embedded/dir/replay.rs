@@ -636,7 +636,7 @@ impl Replay<'_> {
             (opened, _) => return opened,
         };
 
-        match repair.repairer.before_replay(RepairDir(self.dir), Arc::clone(repair.backend), partition) {
+        match repair.repairer.before_replay(RepairDir::new(self.dir), Arc::clone(repair.backend), partition) {
             // A pending file may still fit. The store then repeats the repair, and reports its failure.
             Err(failure) if !is_io(&failure) || failure.is_disk_full() => {
                 return Err(error);

@@ -174,8 +174,8 @@ impl DirInner {
         let end = log.inner.marks().log_end.place.filter(|end| size_max > 0 && end.position >= size_min)?;
         let key = self.key(log.partition())?;
         let point = self.shared.store.resume.table.lock().get(&key).and_then(|entry| entry.point);
-        let covered = point.map(|point| point.segment).filter(|point| point.base_offset() == end.segment);
-        let bytes = end.position.saturating_sub(covered.map_or(0, |point| point.position()));
+        let covered = point.map(|point| point.segment).filter(|point| point.base == end.segment);
+        let bytes = end.position.saturating_sub(covered.map_or(0, |point| point.size));
         (bytes >= size_min).then_some((key, bytes))
     }
 
@@ -333,7 +333,7 @@ pub(crate) fn point_before_close(dir: &DirInner, log: &Log) -> Result<Option<Clo
     let backlog = dir.backlog(log, size_max).filter(|_| log.dir() == dir.folder(log.partition()));
     let Some((key, _)) = backlog else { return Ok(None) };
     let sync = |pending: UnsyncedPoint| match pending.point.has_producers {
-        true => log.inner.sync_snapshot(pending.point.segment.next_offset()).map(|()| pending),
+        true => log.inner.sync_snapshot(pending.point.segment.next_offset).map(|()| pending),
         false => Ok(pending),
     };
     match log.inner.take_resume_point().and_then(|pending| pending.map(sync).transpose()) {

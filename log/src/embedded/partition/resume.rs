@@ -62,7 +62,7 @@ impl Inner {
             let (segment, marks) = (self.active()?, self.marks());
             let point = segment.resume_point().map_err(|e| self.wrap(e))?;
             let has_producers = !writer.producers.is_empty();
-            let Some(point) = point.filter(|point| point.next_offset() == marks.log_end.offset) else {
+            let Some(point) = point.filter(|point| point.next_offset == marks.log_end.offset) else {
                 return Ok(None);
             };
             if has_producers {
@@ -81,7 +81,7 @@ impl Inner {
         &self,
         UnsyncedPoint { point, segment, .. }: &UnsyncedPoint,
     ) -> Result<()> {
-        let flushed = self.flush_to(point.segment.next_offset(), false);
+        let flushed = self.flush_to(point.segment.next_offset, false);
         self.settle_durable();
         flushed?;
         // A segment that was sealed meanwhile is synced by its roll, and may have been deleted.
@@ -94,7 +94,7 @@ impl Inner {
         if point.has_producers {
             self.note_dir_change();
             self.track_health(
-                self.sync_snapshot(point.segment.next_offset()).and_then(|()| self.sync_dir_changes()),
+                self.sync_snapshot(point.segment.next_offset).and_then(|()| self.sync_dir_changes()),
             )?;
         }
         Ok(())
@@ -117,7 +117,7 @@ pub(crate) fn lower_resume_point(log: &Inner) -> Result<()> {
     let Some((table, key)) = found else { return Ok(()) };
     let mut table = table.lock();
     let point = table.get(&key).and_then(|entry| entry.point);
-    if point.is_none_or(|point| point.segment.next_offset() <= marks.log_end.offset) {
+    if point.is_none_or(|point| point.segment.next_offset <= marks.log_end.offset) {
         return Ok(());
     }
     table.remove(&key);
@@ -131,7 +131,7 @@ pub(crate) fn resume_in(log: &Inner, segment: &Segment, durable: Offset) -> Resu
     let Some((table, key)) = log.resume_key()? else { return Ok(None) };
     let Some(point) = table.lock().get(&key).and_then(|entry| entry.point) else { return Ok(None) };
     let epoch = log.epochs.read().latest().map(|entry| entry.epoch);
-    if point.segment.next_offset() <= durable
+    if point.segment.next_offset <= durable
         && segment.can_resume(&point.segment, epoch).map_err(|e| log.wrap(e))?
     {
         return Ok(Some(point));

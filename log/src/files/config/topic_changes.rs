@@ -71,7 +71,7 @@ impl Line {
 fn take_room(room: &mut u64, json: &str, contents: impl FnOnce() -> Result<Vec<u8>>) -> Result<()> {
     *room = match room.checked_sub(MERGED_PER_BYTE * json.len() as u64) {
         Some(left) => left,
-        None => file_limits::TOPICS.size_max() - contents()?.len() as u64,
+        None => file_limits::TOPICS.size_max - contents()?.len() as u64,
     };
     Ok(())
 }
@@ -179,7 +179,7 @@ impl ChangeLog {
 
         let merged_len = topics_file.map_or(0, <[u8]>::len) as u64
             + MERGED_PER_BYTE * (log.len + journalled.text.len() as u64);
-        log.topics_room = file_limits::TOPICS.size_max().saturating_sub(merged_len);
+        log.topics_room = file_limits::TOPICS.size_max.saturating_sub(merged_len);
         Ok((log, logged))
     }
 
@@ -361,7 +361,7 @@ impl ChangeLog {
     /// Returns whether the log is as long as the files that a merge writes.
     pub(crate) fn is_long(&self) -> bool {
         self.lines.max(self.saved_entries) >= self.listed + self.saved_listed
-            || self.len >= file_limits::TOPICS.size_max() / 2
+            || self.len >= file_limits::TOPICS.size_max / 2
     }
 
     /// Durably saves `topics` to `kseg-topics.json` alone. `saved` replaces the logged changes to `kseg-config.json`, if any.

@@ -46,6 +46,6 @@ fn split(table: &[u8]) -> Option<Rows> {
 pub(crate) fn read_resume_file(names: &dyn Namespace, dir: &Path) -> Result<Option<Rows>> {
     let path = dir.join(OLD_RESUME_POINTS);
     let Some(stat) = names.stat(&path)? else { return Ok(None) };
-    let table = if stat.len > LIMIT.size_max() { None } else { LIMIT.read(names, &path)? };
+    let table = if stat.len > LIMIT.size_max { None } else { LIMIT.read(names, &path)? };
     Ok(Some(resume_rows(&table.unwrap_or_default())))
 }

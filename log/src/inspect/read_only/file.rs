@@ -20,7 +20,7 @@ pub type Result<T> = std::result::Result<T, IoError>;
 /// A read-only file with one read buffer.
 pub struct BufferedFile {
     file: Arc<dyn RawFile>,
-    path: Arc<Path>,
+    pub path: Arc<Path>,
     pub size: u64,
     buffer: Vec<u8>,
     buffer_at: u64,
@@ -75,10 +75,6 @@ impl BufferedFile {
 
     pub(super) fn raw(&self) -> &Arc<dyn RawFile> {
         &self.file
-    }
-
-    pub(crate) fn path(&self) -> &Arc<Path> {
-        &self.path
     }
 
     /// Selects a small read-ahead for scattered reads, or a large one for sequential reads.

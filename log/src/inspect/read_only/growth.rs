@@ -80,7 +80,7 @@ impl ValidEnd {
         if precedes_data && let Some(newer) = scanner.newer_magic()?.and_then(NewerFormat::unambiguous) {
             return Err(IoError::new(
                 "read",
-                scanner.path(),
+                &*scanner.file.path,
                 io::Error::new(io::ErrorKind::InvalidData, newer),
             ));
         }

@@ -54,7 +54,7 @@ impl History {
     }
 
     fn locate(&mut self, cursor: &Cursor) {
-        self.location = Some((cursor.scanner.file.path().clone(), cursor.scanner.position));
+        self.location = Some((cursor.scanner.file.path.clone(), cursor.scanner.position));
     }
 
     /// Opens `segment` at or before the batch that holds `next`. Reads no index if that batch follows the newest one.

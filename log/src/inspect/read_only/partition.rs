@@ -455,6 +455,6 @@ impl Partition {
 /// A replica that is as its close has left it needs none. A truncation inside a batch leaves its end above the last record.
 pub(super) fn end_in(checkpoint: LogState, layout: &Layout) -> Option<Offset> {
     let is_as_closed =
-        layout.segments.last().is_some_and(|last| checkpoint.is_closed_at(last.base, last.size));
-    (checkpoint.complete_from.is_some() || !is_as_closed).then(|| checkpoint.recovery_point())
+        layout.segments.last().is_some_and(|last| checkpoint.closed_at == Some((last.base, last.size)));
+    (checkpoint.complete_from.is_some() || !is_as_closed).then_some(checkpoint.recovery_point)
 }

@@ -101,7 +101,7 @@ impl LogReader {
         let layout = retry(|| partition.next_layout(&Layout::default()))?;
         let closed_end = closed_end.or_else(|| end_in(own?, &layout));
         if layout.segments.is_empty() && !partition.trusts(&layout) {
-            let reached = recovery_point.or(own.map(|own| own.recovery_point()));
+            let reached = recovery_point.or(own.map(|own| own.recovery_point));
             partition.check_unwritten(&layout, topic_id, reached)?;
         }
 
@@ -375,7 +375,7 @@ impl LogReader {
         };
 
         let checkpoint = self.partition.own_checkpoint();
-        let known = checkpoint.map_or(known, |checkpoint| known.max(checkpoint.recovery_point()));
+        let known = checkpoint.map_or(known, |checkpoint| known.max(checkpoint.recovery_point));
         if end <= known {
             self.durable = Some(known);
             return Ok(());

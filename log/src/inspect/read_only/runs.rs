@@ -274,7 +274,7 @@ impl BatchRuns {
     }
 
     fn message(&self, cause: &str) -> String {
-        let (path, offset) = (self.scanner.path().display(), self.remaining().start);
+        let (path, offset) = (self.scanner.file.path.display(), self.remaining().start);
         format!("{path}: corrupt batch at position {}, offset {offset}: {cause}", self.position)
     }
 }

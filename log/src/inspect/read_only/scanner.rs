@@ -15,8 +15,6 @@
 
 pub(crate) mod resync;
 
-use std::path::Path;
-
 use kseg_format::framing::{Framed, frame};
 use kseg_format::{Batch, BatchChecksum, BatchHeader, CheckedBatch, DecodeError, NewerFormat, Offset};
 use kseg_io_backends::IoError;
@@ -88,11 +86,6 @@ impl Scanner {
             next_base: None,
             search: resync::Search::default(),
         }
-    }
-
-    /// Returns the path of the file.
-    pub fn path(&self) -> &Path {
-        self.file.path()
     }
 
     /// Returns the size of the file when it was opened.
@@ -246,9 +239,12 @@ impl Scanner {
     pub(super) fn error(&self, error: ScanError, offset: Offset) -> ReadError {
         match error {
             ScanError::Io(error) => error.into(),
-            ScanError::Decode(source) => {
-                ReadError::InvalidBatch { path: self.path().into(), position: self.position, offset, source }
-            }
+            ScanError::Decode(source) => ReadError::InvalidBatch {
+                path: self.file.path.to_path_buf(),
+                position: self.position,
+                offset,
+                source,
+            },
         }
     }
 }

@@ -57,7 +57,8 @@ pub struct DirSnapshot {
     files: Arc<Files>,
     /// The manifest, without the claims that another writer may have made false.
     pub stored: Stored,
-    state: DirState,
+    /// The state in which the last writer has left the directory.
+    pub state: DirState,
     /// Whether Kafka's marker shows a clean shutdown.
     has_marker: bool,
     /// Whether the store was closed, and its segments have all records of its journal.
@@ -254,11 +255,6 @@ impl DirSnapshot {
 
     pub fn root(&self) -> &Path {
         &self.files.root
-    }
-
-    /// Returns the state in which the last writer has left the directory.
-    pub fn state(&self) -> DirState {
-        self.state
     }
 
     pub fn is_closed(&self) -> bool {

@@ -70,7 +70,7 @@ pub fn pending_writer(
     };
 
     // A writer completes all writes before it rolls.
-    order.filter(|_| is_active(backend, segment.path()))
+    order.filter(|_| is_active(backend, &segment.path))
 }
 
 /// Works like [`pending_writer`] from the locks and checkpoints of the folder, for a writer that does not lock the segment.
@@ -79,11 +79,11 @@ fn folder_writer(backend: &dyn Backend, segment: &BufferedFile, offset: Offset) 
     let names = backend.names();
 
     // A path such as `.` or a symbolic link can hide the partition or its data directory.
-    let resolved = segment.path().canonicalize().ok();
-    let paths = [Some(&**segment.path()), resolved.as_deref()];
+    let resolved = segment.path.canonicalize().ok();
+    let paths = [Some(&*segment.path), resolved.as_deref()];
     for folder in paths.into_iter().flatten().filter_map(Path::parent) {
         if names.is_locked(folder) {
-            let flushed = LogState::read(backend, folder).ok()?.map(|stored| stored.recovery_point());
+            let flushed = LogState::read(backend, folder).ok()?.map(|stored| stored.recovery_point);
             return (flushed <= Some(offset)).then_some(order);
         }
 

@@ -37,6 +37,8 @@ const MAX_META_PROPERTIES_BYTES: u64 = 1 << 20;
 pub struct ClusterMetadata {
     /// The cluster id from the `meta.properties` file next to the metadata log, if there is one.
     pub cluster_id: Option<String>,
+    /// The first unknown record type. Such records may override settings, so delete nothing on their basis.
+    pub skipped: Option<NewerFormat>,
     image: Image,
 }
 
@@ -58,12 +60,11 @@ impl ClusterMetadata {
         let log_dir = log_folder(dir);
         let parent = log_dir.parent().unwrap_or(dir);
         let Some(image) = read_image(backend, &log_dir, None)? else { return Ok(None) };
-        Ok(Some(ClusterMetadata { cluster_id: read_cluster_id(backend, parent)?, image }))
-    }
-
-    /// Returns the first unknown record type. Such records may override settings, so delete nothing on their basis.
-    pub fn skipped(&self) -> Option<NewerFormat> {
-        self.image.skipped
+        Ok(Some(ClusterMetadata {
+            cluster_id: read_cluster_id(backend, parent)?,
+            skipped: image.skipped,
+            image,
+        }))
     }
 
     /// Returns the first sign that a newer Kafka wrote the log.

@@ -453,7 +453,7 @@ impl ConfigResolver {
 
     /// Describes a record or key of a newer Kafka that may protect the records of a topic with the settings `config`.
     fn unknown_rule(&self, topic: &str, config: &Settings) -> Option<String> {
-        if let Some(skipped) = self.broker.metadata.as_ref()?.skipped() {
+        if let Some(skipped) = self.broker.metadata.as_ref()?.skipped {
             return Some(format!("the metadata log has the {skipped}"));
         }
 

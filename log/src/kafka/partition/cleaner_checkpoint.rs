@@ -72,9 +72,9 @@ impl Inner {
 
             // Another process can have another standalone log of this directory, so the temporary name is the log's own.
             let checksum = crc32c::crc32c(self.partition.to_string().as_bytes());
-            let temporary = file.path().with_extension(format!("{checksum:08x}.tmp"));
+            let temporary = file.path.with_extension(format!("{checksum:08x}.tmp"));
             names.write(&temporary, &print_offsets(entries), true)?;
-            names.rename(&temporary, file.path())?;
+            names.rename(&temporary, &file.path)?;
             Ok(names.sync_dir(parent)?)
         })
     }

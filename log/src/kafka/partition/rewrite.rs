@@ -65,7 +65,8 @@ impl Rewrites {
 #[derive(Debug)]
 #[must_use = "the rewrite ends when this is dropped"]
 pub struct Rewrite<'l> {
-    log: &'l Log,
+    /// The log whose segments are replaced.
+    pub log: &'l Log,
     /// The number of truncations of sealed segments before it.
     cuts: u64,
 }
@@ -86,12 +87,7 @@ impl Log {
     }
 }
 
-impl<'l> Rewrite<'l> {
-    /// Returns the log.
-    pub fn log(&self) -> &'l Log {
-        self.log
-    }
-
+impl Rewrite<'_> {
     /// Returns the last value of [`set_compacted_end`](Self::set_compacted_end), or 0 if the log was reopened or a sealed segment
     /// was truncated since. Unlike a stored checkpoint, it is never stale.
     pub fn compacted_end(&self) -> Offset {

@@ -86,7 +86,7 @@ impl Walk<'_> {
 
     /// Returns whether a store's manifest shows that the segment ended at the offset `end` at the current position.
     fn was_flushed_at(&self, end: i64) -> bool {
-        let Some((root, partition)) = self.scanner.path().parent().and_then(locate) else { return false };
+        let Some((root, partition)) = self.scanner.file.path.parent().and_then(locate) else { return false };
         let Ok(snapshot) = DirSnapshot::load(self.backend, &root) else { return false };
 
         let segment =
@@ -119,9 +119,9 @@ impl Walk<'_> {
 
     /// Returns whether the last writer has closed the log cleanly, which leaves a snapshot at its end.
     fn is_closed(&self) -> bool {
-        let Some(folder) = self.scanner.path().parent() else { return false };
+        let Some(folder) = self.scanner.file.path.parent() else { return false };
         match LogState::read(self.backend, folder) {
-            Ok(Some(own)) => own.is_closed_at(Offset::new(self.base), self.size()),
+            Ok(Some(own)) => own.closed_at == Some((Offset::new(self.base), self.size())),
             _ => folder.parent().is_some_and(|root| is_closed_dir(self.backend, root).unwrap_or(false)),
         }
     }
@@ -192,7 +192,7 @@ impl Walk<'_> {
     }
 
     fn sibling(&self, offset: i64, kind: FileKind) -> PathBuf {
-        self.scanner.path().with_file_name(file_name(Offset::new(offset), kind, Suffix::None))
+        self.scanner.file.path.with_file_name(file_name(Offset::new(offset), kind, Suffix::None))
     }
 
     /// Returns whether this segment is the active one, or still awaits the flush after its roll.
@@ -201,7 +201,7 @@ impl Walk<'_> {
             return true;
         }
 
-        let folder = self.scanner.path().parent();
+        let folder = self.scanner.file.path.parent();
         let entries = folder.and_then(|folder| self.backend.names().list(folder).ok()).unwrap_or_default();
         let mut rolls = entries.iter().filter_map(|entry| UnsyncedRoll::parse(entry.name.to_str()?));
         rolls.any(|roll| roll.base.get() == self.base)

@@ -71,7 +71,7 @@ impl Scanner {
             Some(at) => self.checked(at)?.map(|header| header.next_offset()),
             None => None,
         };
-        let floor = previous.or_else(|| Some(parse_file_name(self.path().file_name()?.to_str()?)?.offset));
+        let floor = previous.or_else(|| Some(parse_file_name(self.file.path.file_name()?.to_str()?)?.offset));
         (self.floor, self.search.any_offset) = (floor.unwrap_or_default().get().max(0), floor.is_none());
         let start = self.position;
         let found = self.skip_damage();

@@ -28,7 +28,10 @@ pub struct NodeAssignment {
     pub metadata_version: Option<i16>,
     /// The first sign that a newer Kafka wrote the log.
     pub newer: Option<NewerFormat>,
-    skipped: Option<NewerFormat>,
+    /// The first record of a newer format that was skipped, and that could have changed the assignment.
+    pub skipped: Option<NewerFormat>,
+    /// The id that the node's metadata directory must have, if the node is a voter of a dynamic quorum.
+    pub voter_directory: Option<Uuid>,
     topic_names: BTreeMap<Uuid, String>,
     state: NodeState,
 }
@@ -67,6 +70,7 @@ impl NodeAssignment {
             metadata_version,
             newer,
             skipped,
+            voter_directory: state.voter_directory,
             topic_names,
             state,
         }))
@@ -78,16 +82,6 @@ impl NodeAssignment {
     /// Fails if the file is missing, unreadable or damaged.
     pub fn bootstrap_version(backend: &dyn Backend, path: &Path) -> Result<Option<i16>> {
         Ok(super::files::read_bootstrap(backend, path)?.metadata_version)
-    }
-
-    /// Returns the first record of a newer format that was skipped, and that could have changed the assignment.
-    pub fn skipped(&self) -> Option<NewerFormat> {
-        self.skipped
-    }
-
-    /// Returns the id of a topic, or `None` if the topic does not exist.
-    pub fn topic_id(&self, topic: &str) -> Option<Uuid> {
-        self.topic_ids.get(topic).copied()
     }
 
     /// Returns the node's replicas.
@@ -114,13 +108,8 @@ impl NodeAssignment {
     ///
     /// The folders of such a topic can disagree with `earlier` and with each other.
     pub fn has_changed_since(&self, earlier: &NodeAssignment, topic: &str) -> bool {
-        self.topic_id(topic) != earlier.topic_id(topic)
+        self.topic_ids.get(topic) != earlier.topic_ids.get(topic)
             || self.state.deleted_topics.get(topic).is_some_and(|&time| earlier.state.is_recent(time))
-    }
-
-    /// Returns the id that the node's metadata directory must have, if the node is a voter of a dynamic quorum.
-    pub fn voter_directory(&self) -> Option<Uuid> {
-        self.state.voter_directory
     }
 }
 

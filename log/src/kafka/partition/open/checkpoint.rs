@@ -84,8 +84,8 @@ impl LogState {
     pub(super) fn withdraw(backend: &dyn Backend, dir: &Path) -> Result<()> {
         // The caller does not rely on the file, so its damage is no error.
         let Ok(Some(stored)) = LogState::read(backend, dir) else { return Ok(()) };
-        if let Some(end) = stored.closed_end() {
-            backend.names().replace(&dir.join(STATE), &stored.changed_to(end))?;
+        if stored.closed_at.is_some() {
+            backend.names().replace(&dir.join(STATE), &stored.changed_to(stored.recovery_point))?;
         }
         Ok(())
     }

@@ -392,7 +392,7 @@ impl Loading<'_> {
         }
         let point =
             if self.may_resume { hooks::resume_point(log, segment, self.recovery_point)? } else { None };
-        let start = point.map_or(base, |point| point.segment.next_offset());
+        let start = point.map_or(base, |point| point.segment.next_offset);
         if point.is_some() {
             *self.resumed_at = start;
         }
@@ -408,7 +408,7 @@ impl Loading<'_> {
     fn scan(&mut self, writer: &mut Writer, segment: &Segment, point: Option<hooks::Point>) -> Result<Scan> {
         let log = self.log;
         let base = segment.base_offset();
-        let start = point.map_or(base, |point| point.segment.next_offset());
+        let start = point.map_or(base, |point| point.segment.next_offset);
         let producers = &mut writer.producers;
         let mut latest = log.epochs.read().latest().map(|entry| entry.epoch);
         let has_all_epochs = self.has_all_epochs;

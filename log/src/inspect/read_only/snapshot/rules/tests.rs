@@ -86,7 +86,7 @@ fn the_other_files_decide_which_claims_apply() {
         let found = snapshot(edits);
         let found_end = found.durable_end(&TopicPartition::new("t", 0)).map(Offset::get);
         assert_eq!(
-            (found.state(), found.manifest_damage().is_some(), found_end),
+            (found.state, found.manifest_damage().is_some(), found_end),
             (state, is_damaged, end),
             "{edits:?}"
         );
