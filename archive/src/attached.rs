@@ -55,7 +55,7 @@ impl ArchiveHook for Archive {
             stopped: false,
         };
         let shared =
-            Shared { state: Mutex::new(state), changed: Condvar::new(), bucket: self.bucket.clone() };
+            Shared { state: Mutex::new(state), changed: Condvar::default(), bucket: self.bucket.clone() };
         let (uploads, thread) = (self.bucket.for_writer(), Mutex::new(None));
         Arc::new(Uploader { archive: self.clone(), uploads, shared: Arc::new(shared), thread })
     }

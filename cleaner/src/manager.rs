@@ -219,7 +219,7 @@ impl Manager {
                 last_failure: None,
                 last_run_ms: now_ms,
             }),
-            changed: Condvar::new(),
+            changed: Condvar::default(),
             dead: AtomicU64::new(0),
         }))
     }

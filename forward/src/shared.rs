@@ -38,7 +38,7 @@ pub(crate) struct State {
 impl Shared {
     pub(crate) fn new(settings: Settings, request: Request) -> Shared {
         let state = State { status: Status::default(), live: Vec::new(), request, result: None };
-        Shared { settings, state: Mutex::new(state), changed: Condvar::new() }
+        Shared { settings, state: Mutex::new(state), changed: Condvar::default() }
     }
 
     pub(crate) fn status(&self) -> Status {

@@ -104,11 +104,6 @@ impl SlotFile {
         SlotFile { backend, path, sequence: 0, file: None }
     }
 
-    /// Returns the path of the file.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
     /// Writes `record` without a sync, and keeps the file open. A missing file is created durably.
     ///
     /// # Errors

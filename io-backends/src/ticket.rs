@@ -244,7 +244,7 @@ enum Answer {
 
 impl Slot {
     fn new() -> Arc<Self> {
-        Arc::new(Self { answer: Mutex::new(Answer::Awaited(None)), changed: Condvar::new() })
+        Arc::new(Self { answer: Mutex::new(Answer::Awaited(None)), changed: Condvar::default() })
     }
 
     /// Returns whether the operation has completed, even if its result was taken.

@@ -52,7 +52,7 @@ impl Claim {
                     ErrorKind::Unsupported,
                     "the file has an unknown format; use a newer kseg",
                 );
-                return Err(IoError::new("read", file.path(), cause));
+                return Err(IoError::new("read", dir.join(CLAIM_NAME), cause));
             }
         };
         Ok((Claim(file), claimed))
@@ -92,13 +92,13 @@ impl Claim {
     /// Replaces the claim with `record`, or on a full disk with nothing. The caller holds the lock of the journal.
     fn store(&mut self, record: &[u8], backend: &dyn Backend, dir: &Path) -> Result<(), IoError> {
         match self.0.store(record) {
-            Err(error) if is_shortage(&error) => self.remove(backend, dir),
+            Err(error) if is_shortage(&error) => Claim::remove(backend, dir),
             stored => stored,
         }
     }
 
-    fn remove(&self, backend: &dyn Backend, dir: &Path) -> Result<(), IoError> {
-        backend.names().remove(self.0.path())?;
+    fn remove(backend: &dyn Backend, dir: &Path) -> Result<(), IoError> {
+        backend.names().remove(&dir.join(CLAIM_NAME))?;
         backend.names().sync_dir(dir)
     }
 }

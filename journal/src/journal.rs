@@ -303,7 +303,7 @@ impl Journal {
             writes_through,
             has_zeros_for_syncs,
             state: Mutex::new(state),
-            changed: Condvar::new(),
+            changed: Condvar::default(),
             checkpointing: Mutex::new(lock),
         }
     }

@@ -63,7 +63,7 @@ impl InFlightWrites {
     pub(crate) fn new(relief: Relief) -> Self {
         Self {
             state: Mutex::new(State { queue: VecDeque::new(), full: None }),
-            landed: Condvar::new(),
+            landed: Condvar::default(),
             relief,
         }
     }

@@ -268,7 +268,7 @@ impl Preallocator {
     fn begin(&mut self, file: &Arc<dyn RawFile>, step: u64) {
         let range = self.end..self.end.saturating_add(step).min(crate::append::LEN_MAX);
         let coming =
-            Arc::new(ZeroFillJob { range, stage: Mutex::new(Stage::Asked), changed: Condvar::new() });
+            Arc::new(ZeroFillJob { range, stage: Mutex::new(Stage::Asked), changed: Condvar::default() });
         self.coming = Some(Arc::clone(&coming));
         let file = Arc::clone(file);
         in_background(file.caps().disk, move || {

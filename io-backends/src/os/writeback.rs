@@ -194,7 +194,7 @@ impl Writeback {
             disk,
             limit,
             state: Mutex::default(),
-            room: Condvar::new(),
+            room: Condvar::default(),
             pace: Pace::default(),
         })
     }

@@ -38,13 +38,13 @@ mod world;
 pub use self::{
     locks::*,
     state::*,
-    system::{atomic, expires_early, note_drop, run_as_job, unless_panics},
+    system::{atomic, expires_early, note_drop, unless_panics},
     threads::*,
     time::*,
 };
 
 #[cfg(all(feature = "simulation", not(loom)))]
-pub(crate) use self::system::require_system;
+pub(crate) use self::system::{require_system, run_as_job};
 
 #[cfg(any(loom, feature = "simulation"))]
 mod instant;

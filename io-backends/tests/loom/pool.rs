@@ -26,7 +26,7 @@ struct WaitResult(bool);
 
 impl Condvar {
     fn new() -> Condvar {
-        Condvar(env::Condvar::new())
+        Condvar(env::Condvar::default())
     }
 
     fn notify_one(&self) {

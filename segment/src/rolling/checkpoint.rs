@@ -149,16 +149,19 @@ pub(super) struct ClaimFile {
 impl ClaimFile {
     /// Reads the file. This changes nothing, unless something far too large has taken its place.
     pub(super) fn open(backend: &Arc<dyn Backend>, dir: &Path) -> Result<ClaimFile> {
-        let file = SlotFile::new(Arc::clone(backend), dir.join(NAME));
-        let open = || SlotFile::read(backend.names(), file.path());
+        let path = dir.join(NAME);
+        let open = || SlotFile::read(backend.names(), &path);
         let slots = match open() {
             Err(error) if error.kind() == ErrorKind::FileTooLarge => {
-                backend.names().write(&dir.join(NAME), &[], true)?;
+                backend.names().write(&path, &[], true)?;
                 open()?
             }
             opened => opened?,
         };
-        Ok(ClaimFile { file, written: Claim::from_slots(slots, dir)? })
+        Ok(ClaimFile {
+            file: SlotFile::new(Arc::clone(backend), path),
+            written: Claim::from_slots(slots, dir)?,
+        })
     }
 
     /// Records a claim that only adds to the previous one, without a sync. On a full disk, that one can stay.

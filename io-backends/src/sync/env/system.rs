@@ -66,7 +66,7 @@ pub fn spawn<T: Send + 'static>(
 
 /// Runs one task of a background thread. A loom model moves it to a thread of its own.
 #[inline]
-pub fn run_as_job(work: impl FnOnce() + Send + 'static) {
+pub(crate) fn run_as_job(work: impl FnOnce() + Send + 'static) {
     work();
 }
 

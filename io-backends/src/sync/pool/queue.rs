@@ -63,7 +63,7 @@ impl Queue {
 
     /// Runs jobs until none has arrived for [`KEEP_ALIVE`].
     pub(super) fn work(&self) {
-        let signal = Arc::new(Condvar::new());
+        let signal = Arc::new(Condvar::default());
         let mut state = self.lock();
         loop {
             if let Some(mut job) = state.jobs.pop_front() {

@@ -59,7 +59,7 @@ impl<T> Mailbox<T> {
         let state = State { queue: Vec::new(), unfinished: 0, issuer: Waiting::No, is_closed: false };
         Ok(Mailbox {
             state: Mutex::new(state),
-            progress: Condvar::new(),
+            progress: Condvar::default(),
             event: eventfd(0, EventfdFlags::CLOEXEC)?,
             disk: OnceLock::new(),
             #[cfg(all(test, not(loom)))]

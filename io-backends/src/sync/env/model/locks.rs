@@ -172,11 +172,6 @@ pub struct Condvar {
 }
 
 impl Condvar {
-    /// Creates a condition variable.
-    pub fn new() -> Condvar {
-        Condvar::default()
-    }
-
     /// Releases the lock until a notification.
     pub fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
         self.wait_for(guard, Duration::MAX);
