@@ -33,11 +33,6 @@ impl<'a> RepairLog<'a> {
         segments.get(segment.base_offset()).is_some_and(|listed| Arc::ptr_eq(listed, segment))
     }
 
-    /// Returns the first offset that is not deleted.
-    pub fn readable_start(self) -> Offset {
-        self.0.inner.marks().readable_start()
-    }
-
     /// Prepares for a change of the folder. Fails if the log is closed, or takes no appends until it is reopened.
     pub fn begin_change(self) -> Result<()> {
         self.0.inner.check_usable()?;
@@ -48,7 +43,7 @@ impl<'a> RepairLog<'a> {
     /// Durably records the loss of those `offsets` that are not deleted. On a full disk, a later checkpoint stores it.
     pub fn accept_loss(self, offsets: Range<Offset>) -> Result<()> {
         let log = &self.0.inner;
-        let offsets = offsets.start.max(self.readable_start())..offsets.end;
+        let offsets = offsets.start.max(self.0.readable_start())..offsets.end;
         let Some(shared) = log.shared.as_ref().filter(|_| !offsets.is_empty()) else { return Ok(()) };
 
         if let Some(claim) = log.recorder.claim() {
@@ -113,11 +108,6 @@ impl<'a> RepairLog<'a> {
 }
 
 impl RepairLock<'_> {
-    /// Returns the segment with the `base` offset.
-    pub fn segment(&self, base: Offset) -> Option<Arc<Segment>> {
-        self.log.segments().get(base).cloned()
-    }
-
     /// Returns the segment that has `offset`, or else the first one, and all later ones.
     pub fn segments_from(&self, offset: Offset) -> Vec<Arc<Segment>> {
         let segments = self.log.segments();

@@ -37,11 +37,6 @@ impl StoreLog {
         self.inner.appended_end()
     }
 
-    /// Returns the first offset that a record reader returns. Unlike the log start offset, it counts journalled deletions.
-    pub fn readable_start(&self) -> Offset {
-        self.inner.marks.read().readable_start()
-    }
-
     /// Returns the offset at which a record reader with `isolation` stops.
     pub fn readable_end(&self, isolation: Isolation) -> Offset {
         self.inner.marks.read().readable_end(isolation)

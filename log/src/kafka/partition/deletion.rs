@@ -50,6 +50,12 @@ impl Deleted {
 
 /// # Deleting records durably
 impl Log {
+    /// Returns the first offset that is not deleted.
+    #[doc(hidden)]
+    pub fn readable_start(&self) -> Offset {
+        self.inner.marks.read().readable_start()
+    }
+
     /// Works like [`delete_records_before`](Self::delete_records_before), but the deletion is durable on return, also in a
     /// data directory. It takes one sync, and another if the deleted records are not in a synced segment yet.
     ///

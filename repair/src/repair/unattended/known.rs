@@ -92,8 +92,10 @@ impl KnownDamage {
         }
 
         let lock = RepairLog(log).lock();
+        let segments = lock.segments_from(Offset::ZERO);
         for &base in damaged {
-            match lock.segment(base).map(|segment| self.survey(log, &lock, &segment)) {
+            let index = segments.binary_search_by_key(&base, |segment| segment.base_offset());
+            match index.ok().map(|index| self.survey(log, &lock, &segments[index])) {
                 // The marker stays for the next open, and a reader gets the error.
                 Some(Err(error)) => tracing::warn!(%error, "cannot check a segment with known damage"),
                 _ => _ = self.markers.lock().possible.insert(base),
@@ -116,7 +118,7 @@ impl KnownDamage {
         let surveys = self.current(log);
         let all = surveys.iter().flat_map(|(_, survey)| &survey.plan.damage);
         let is_visible =
-            |damage: &&Damage| damage.offsets.end > damage.offsets.start.max(RepairLog(log).readable_start());
+            |damage: &&Damage| damage.offsets.end > damage.offsets.start.max(log.readable_start());
 
         let mut found: Vec<_> = all.filter(is_visible).cloned().collect();
         found.sort_by_key(|damage| damage.offsets.start);
