@@ -273,18 +273,20 @@ impl JournalReplay {
 
     /// Replays in the data directory, and returns the closed logs.
     fn apply_in_dir(&self, backend: &Arc<dyn Backend>, draft: &mut Draft) -> Result<Vec<Arc<Log>>> {
-        let dir = OfflineReplay::open(Arc::clone(backend), &self.root, &self.sources, self.on_gap)?;
-        if self.journal && dir.journal(&self.deferred)?.rejected {
-            let message =
-                format!("a log rejected batches of the journal, which is saved in .cut files; {MAY_BE_LOST}");
-            draft.note(StepKind::Lost, &self.root, message);
-        }
-        for partition in &self.pending {
-            let folder = self.root.join(partition.to_string());
-            let applied = apply_pending(&**backend, &folder, || dir.pending(partition));
-            draft.merge(&folder, applied);
-        }
-        dir.close()
+        OfflineReplay::run(Arc::clone(backend), &self.root, &self.sources, self.on_gap, |dir| {
+            if self.journal && dir.journal(&self.deferred)?.rejected {
+                let message = format!(
+                    "a log rejected batches of the journal, which is saved in .cut files; {MAY_BE_LOST}"
+                );
+                draft.note(StepKind::Lost, &self.root, message);
+            }
+            for partition in &self.pending {
+                let folder = self.root.join(partition.to_string());
+                let applied = apply_pending(&**backend, &folder, || dir.pending(partition));
+                draft.merge(&folder, applied);
+            }
+            Ok(())
+        })
     }
 }
 

@@ -25,13 +25,16 @@ use crate::kafka::partition::Log;
 pub struct OfflineReplay(DirInner);
 
 impl OfflineReplay {
-    /// Reads the directory at `path`, and removes the record of its clean shutdown.
-    pub fn open(
+    /// Reads the directory at `path`, removes the record of its clean shutdown, and calls `replay`.
+    ///
+    /// Then it closes the logs that were opened, and returns them.
+    pub fn run(
         backend: Arc<dyn Backend>,
         path: &Path,
         sources: &ConfigSources,
         on_gap: OnGap,
-    ) -> Result<Self> {
+        replay: impl FnOnce(&OfflineReplay) -> Result<()>,
+    ) -> Result<Vec<Arc<Log>>> {
         let mut options = LogDirOptions { sources: sources.clone(), ..LogDirOptions::new(backend) };
         let mut opening = Opening::new(Mode::Replica, &mut options);
         opening.recovery.on_gap = on_gap;
@@ -49,7 +52,12 @@ impl OfflineReplay {
             dir.options.backend.names().sync_dir(path)?;
         }
         dir.shared.settings.advance_to(Phase::Replaying { is_broker_dir });
-        Ok(OfflineReplay(dir))
+
+        let dir = OfflineReplay(dir);
+        replay(&dir)?;
+
+        let close = |(_, log): (_, Arc<Log>)| log.flush(true).and(log.close()).map(|()| log);
+        dir.0.open_logs().into_iter().map(close).collect()
     }
 
     /// Replays the journal and removes it. The `deferred` partitions get a pending file instead.
@@ -70,12 +78,6 @@ impl OfflineReplay {
         log.flush(true)?;
         log.close()?;
         Ok(log)
-    }
-
-    /// Closes the logs that were opened and returns them.
-    pub fn close(self) -> Result<Vec<Arc<Log>>> {
-        let close = |(_, log): (_, Arc<Log>)| log.flush(true).and(log.close()).map(|()| log);
-        self.0.open_logs().into_iter().map(close).collect()
     }
 }
 
