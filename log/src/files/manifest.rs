@@ -140,7 +140,7 @@ pub struct Manifest {
     /// The ids of the latest deleted topics, oldest first.
     pub deleted: VecDeque<Uuid>,
     /// A counter of deleted topics.
-    pub(crate) deletions: u64,
+    pub deletions: u64,
     pub resume_points: ResumeRows,
     /// The identity of the directory, which a copy does not have.
     pub(crate) identity: Option<u64>,

@@ -24,7 +24,7 @@ use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::read::ReadWarning;
 
 use super::cut::{Cut, ID_FILE, Source, Span, directory_identity};
-use super::evidence::{accepted_losses, check_compacted};
+use super::evidence::{accepted_losses, check_compacted, deletions};
 use super::manifest::{self, BackupManifest, PartitionCopy};
 use super::positions::snapshot_at;
 use super::scan::check_id;
@@ -428,7 +428,7 @@ impl<'a> Copier<'a> {
             topics,
             partitions,
             new_folders: self.new_folders,
-            deletions: snapshot.deletions(),
+            deletions: deletions(&snapshot),
             overflow,
         };
         commit::commit(&*target.backend, &target.path, &manifest, &unsynced, &folders)?;

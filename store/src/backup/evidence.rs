@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_log::Log;
+use kseg_log::internal::files::Condition;
 use kseg_log::internal::inspect::{DECOMPRESSED_MAX, DirSnapshot, Loss, gap_at_start};
 use kseg_log::read::{ReadEvent, ReadWarning};
 
@@ -97,6 +98,11 @@ pub(super) fn check_compacted<'p>(
 /// Fails with the first of `losses`.
 pub(super) fn check_no_loss(losses: Vec<Loss>) -> Result<()> {
     losses.into_iter().next().map_or(Ok(()), |loss| Err(kseg_log::Error::from(loss).into()))
+}
+
+/// Returns the number of deleted topics, or `None` if the manifest may not know all topics.
+pub(super) fn deletions(snapshot: &DirSnapshot) -> Option<u64> {
+    (snapshot.stored.condition == Condition::Current).then_some(snapshot.stored.manifest.deletions)
 }
 
 /// Returns the offsets that the store has given up in repairs.

@@ -20,7 +20,7 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, Kind, OpenHow, RawFile, wait_all};
 use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::directory::{DirKind, check_topic_name, parse_dir_name};
-use kseg_log::internal::files::{OffsetCheckpoint, read_topic_id};
+use kseg_log::internal::files::{Condition, OffsetCheckpoint, read_topic_id};
 use kseg_log::internal::inspect;
 use kseg_log::internal::inspect::{
     Backlog, DirSnapshot, Folder, FolderState, JournalView, SegmentFile, ValidEnd,
@@ -229,7 +229,7 @@ impl Directory {
 
         // The checkpoint of a running store can still describe a deleted topic. Its manifest has what it has flushed.
         let snapshot = self.snapshot()?;
-        if self.is_locked() && snapshot.deletions().is_some() {
+        if self.is_locked() && snapshot.stored.condition == Condition::Current {
             for (partition, point) in &mut points {
                 *point = snapshot.durable_end(partition).unwrap_or_default().min(*point);
             }

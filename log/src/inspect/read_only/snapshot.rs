@@ -457,11 +457,6 @@ impl DirSnapshot {
         CopyManifest::new(&self.stored.manifest)
     }
 
-    /// Returns the number of deleted topics, or `None` if the manifest may not know all topics.
-    pub fn deletions(&self) -> Option<u64> {
-        (self.stored.condition == Condition::Current).then_some(self.stored.manifest.deletions)
-    }
-
     /// Returns whether this store can have deleted the topic `id` since it had counted `deletions`.
     pub fn may_have_deleted(&self, id: Uuid, deletions: u64) -> bool {
         self.stored.manifest.may_have_deleted(id, deletions)
