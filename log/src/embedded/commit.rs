@@ -74,20 +74,12 @@ pub struct Commit<'l, B> {
 }
 
 /// The offsets below which a commit deletes records. They must not be above the start of the commit.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Deletions {
     /// A deletion that is left out unless the commit goes through the journal.
     pub plain: Option<Offset>,
     /// A deletion that is part of the transaction.
     pub atomic: Option<Offset>,
-}
-
-impl Deletions {
-    /// Returns whether there is none.
-    #[inline]
-    pub fn is_empty(&self) -> bool {
-        self.plain.is_none() && self.atomic.is_none()
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

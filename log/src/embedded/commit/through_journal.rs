@@ -17,7 +17,7 @@ use kseg_io_backends::{IoError, Verdict};
 use kseg_journal::Journal;
 
 use super::to_segment::{self, Until};
-use super::{Abort, Buffered, Commit, CommitRoute, Delivery};
+use super::{Abort, Buffered, Commit, CommitRoute, Deletions, Delivery};
 use crate::embedded::journal::tails::Room;
 use crate::embedded::journal::{EntryKind, SharedJournal};
 use crate::embedded::partition::membership::{Admission, Ticket};
@@ -46,7 +46,7 @@ pub(crate) fn commit<B: Buffered>(
 
     for commit in commits {
         commit.log.inner.wake_readers();
-        if !commit.deletions.is_empty() {
+        if commit.deletions != Deletions::default() {
             commit.log.inner.locate_start_or_report();
         }
     }

@@ -185,7 +185,7 @@ impl Queue {
 
         commit.saves.apply_below(end);
         wakeups.add(commit.waiters.take());
-        if !commit.deletions.is_empty() || cause.is_some() {
+        if commit.deletions != Deletions::default() || cause.is_some() {
             wakeups.tasks.extend(state.room_waiters.take());
         }
 
