@@ -65,8 +65,6 @@ pub(crate) struct Catalog {
     pub(crate) closed: Mutex<bool>,
     /// The marker of each topic whose deletion is not finished. Changed only while `closed` is held.
     deleted: Mutex<BTreeMap<String, PathBuf>>,
-    /// The number of partitions in `topics`.
-    pub(super) partitions: Mutex<usize>,
     /// Never held across I/O.
     pub(crate) topics: Mutex<Topics>,
 }
@@ -147,7 +145,6 @@ impl Catalog {
             limits,
             closed: Mutex::new(false),
             deleted: Mutex::new(BTreeMap::new()),
-            partitions: Mutex::new(0),
             topics: Mutex::default(),
         }
     }
@@ -167,8 +164,12 @@ impl Catalog {
         self.topics().iter().flat_map(|topic| topic.queues().cloned()).collect()
     }
 
-    pub(crate) fn partition_count(&self) -> usize {
-        *self.partitions.lock()
+    /// Returns whether the store has more than one partition, open or not.
+    pub(crate) fn has_several_partitions(&self) -> bool {
+        let topics = self.topics.lock();
+        let open = topics.open.values().flat_map(|topic| topic.slots.values().map(|slot| &slot.closed));
+        let dormant = topics.dormant.values().flat_map(|topic| &topic.logs);
+        open.chain(dormant).nth(1).is_some()
     }
 
     /// Returns the topic of `log`, or `None` if that topic has been deleted.
@@ -260,9 +261,7 @@ impl Catalog {
         let mut topics = self.topics.lock();
         topics.open.insert(name.to_owned(), topic.clone());
         topics.failed.remove(name);
-        if topics.dormant.remove(name).is_none() {
-            *self.partitions.lock() += topic.slots.len();
-        }
+        topics.dormant.remove(name);
         topic
     }
 
@@ -442,10 +441,10 @@ impl Catalog {
 
     fn delete_topic(&self, name: &str) -> Result<()> {
         let _closed = self.lock_open()?;
-        let dormant = self.topics.lock().dormant.get(name).map(|topic| (topic.id, topic.logs.len()));
+        let dormant = self.topics.lock().dormant.get(name).map(|topic| topic.id);
         let open = self.get(name);
-        match dormant.or(open.as_ref().map(|topic| (topic.id, topic.slots.len()))) {
-            Some((id, partitions)) => {
+        match dormant.or(open.as_ref().map(|topic| topic.id)) {
+            Some(id) => {
                 if open.iter().flat_map(|topic| topic.queues()).any(|queue| queue.offload.is_some()) {
                     // The archive keeps a topic that is merely missing. It ignores this file while the topic exists.
                     let request = self.dir.path().join(format!("{DELETED_TOPIC_PREFIX}{id}"));
@@ -460,7 +459,6 @@ impl Catalog {
                     topics.dormant.remove(name);
                     topics.failed.remove(name);
                     drop(topics);
-                    *self.partitions.lock() -= partitions;
                     // Errors concern only the records being deleted.
                     drop(Queue::close_all(open.iter().flat_map(|topic| topic.queues())));
                 }

@@ -109,7 +109,6 @@ impl Catalog {
 
     /// Registers a topic without opening its logs.
     pub(crate) fn add_dormant(&self, name: String, topic: Dormant) {
-        *self.partitions.lock() += topic.logs.len();
         self.topics.lock().dormant.insert(name, topic);
     }
 

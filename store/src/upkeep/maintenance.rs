@@ -229,7 +229,7 @@ impl Maintenance {
     /// Returns whether the appends to a topic that will be dormant after the next open may have left records to remove.
     fn leaves_work(&self) -> bool {
         let catalog = &self.catalog;
-        if catalog.partition_count() <= 1 || catalog.archive.is_some() || catalog.dir.offline().is_some() {
+        if !catalog.has_several_partitions() || catalog.archive.is_some() || catalog.dir.offline().is_some() {
             return false;
         }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use kseg_format::{Batches, crc32c_append};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_log::config::{ConfigResolver, ConfigSources};
+use kseg_log::internal::store::open_for_tool;
 use kseg_log::{Log, LogDir, LogDirOptions, Offset, TopicPartition};
 use kseg_repair::{Repair, Trim, Verifier};
 use kseg_store::{ErrorKind, Health, Record, Store, TopicConfig};
@@ -181,6 +182,39 @@ fn a_topic_with_a_lost_folder_can_be_deleted() {
         let store = reopen(&disk);
         assert_eq!((store.topics(), store.recovery().to_string()), (vec!["other".to_owned()], String::new()));
         assert!(!format!("{:?}", disk.names().list("/data".as_ref())).contains("pending"));
+    });
+}
+
+#[test]
+fn a_topic_without_an_entry_can_be_deleted_after_its_folders_are_back() {
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        reopen(&disk).close().unwrap();
+
+        let dir = open_for_tool("/data".as_ref(), LogDirOptions::new(disk.clone())).unwrap();
+        for index in 0..3 {
+            let log = dir.get_or_create(&TopicPartition::new("t", index), None).unwrap();
+            log.flush(true).unwrap();
+        }
+        dir.shutdown().unwrap();
+        drop(dir);
+        reopen(&disk).close().unwrap();
+
+        let move_folders = |from: &str, to: &str| {
+            for index in 0..3 {
+                let (from, to) = (format!("{from}-{index}"), format!("{to}-{index}"));
+                disk.names().rename(from.as_ref(), to.as_ref()).unwrap();
+            }
+        };
+        move_folders("/data/t", "/aside");
+        let store = reopen(&disk);
+        assert_eq!(store.topics(), ["t"]);
+
+        move_folders("/aside", "/data/t");
+        assert_eq!(store.topic("t").unwrap().partitions().len(), 3);
+        store.delete_topic("t").unwrap();
+        assert!(store.topics().is_empty());
+        store.close().unwrap();
     });
 }
 
