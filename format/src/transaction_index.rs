@@ -120,27 +120,6 @@ impl AbortedTransaction {
         })
     }
 
-    /// Checks that no transaction in a segment's index ends before the segment's base offset.
-    ///
-    /// # Errors
-    /// [`AbortedError::BelowBase`], or any error from [`decode`](AbortedTransaction::decode).
-    ///
-    /// Source: Kafka `TransactionIndex.sanityCheck`.
-    #[doc(hidden)]
-    pub fn check_all(bytes: &[u8], base: Offset) -> Result<(), AbortedError> {
-        for (n, entry) in AbortedTransaction::decode_all(bytes).enumerate() {
-            let found = entry?.last_offset;
-            if found < base {
-                return Err(AbortedError::BelowBase {
-                    at: (n * AbortedTransaction::LEN) as u64,
-                    base,
-                    found,
-                });
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the offset below which every transaction had ended when this one was aborted.
     ///
     /// This is [`last_stable_offset`](Self::last_stable_offset), but never past the marker. A Kafka follower that appends several
@@ -343,18 +322,6 @@ mod tests {
             error.to_string(),
             "unsupported version in the transaction index entry at byte 68: expected 0, found 256"
         );
-    }
-
-    #[test]
-    fn transaction_ending_below_the_base_is_rejected() {
-        let bytes: Vec<u8> = index().iter().flat_map(AbortedTransaction::encode).collect();
-        for (base, right) in [(0, true), (10, true), (11, false), (100, false)] {
-            let checked = AbortedTransaction::check_all(&bytes, Offset::new(base));
-            assert_eq!(checked.is_ok(), right, "{base}");
-        }
-        let error = AbortedTransaction::check_all(&bytes, Offset::new(15)).unwrap_err();
-        assert_eq!(error.kafka_name(), "CorruptIndexException");
-        assert_eq!(error, AbortedError::BelowBase { at: 0, base: Offset::new(15), found: Offset::new(10) });
     }
 
     #[test]

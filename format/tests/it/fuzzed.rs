@@ -168,7 +168,6 @@ pub(crate) fn snapshot(bytes: &[u8]) {
         let Ok(entry) = entry else { break };
         assert_eq!(entry.encode()[2..], stored[2..], "all but the version");
     }
-    let _ = AbortedTransaction::check_all(bytes, Offset::ZERO);
 }
 
 /// Reads the bytes as each of the small text files; valid input must round-trip.
