@@ -22,7 +22,7 @@ const SECOND_PATHS: &[&str] = &[
 const FUNCTIONS_MAX: usize = 1100;
 
 /// The maximum number of hidden functions in all libraries together. Lower it when you remove some.
-const HIDDEN_FUNCTIONS_MAX: usize = 963;
+const HIDDEN_FUNCTIONS_MAX: usize = 848;
 
 /// The maximum number of documented functions of a type, by crate and type.
 const METHODS_MAX: &[(&str, &str, usize)] = &[("kseg_log", "Log", 60), ("kseg_log", "LogDir", 40)];
