@@ -78,6 +78,7 @@ fn survives(spec: &str, fault: Fault) -> bool {
     retry(&|| log.delete_old_segments().map(drop));
     bench.scheduler.advance(120_000);
     retry(&|| dir.checkpoint());
+    retry(&|| dir.topics().map(drop));
     faulty.clear();
 
     assert_eq!(dir.offline(), None, "{context}");

@@ -194,6 +194,7 @@ fn a_topic_without_an_entry_can_be_deleted_after_its_folders_are_back() {
         let dir = open_for_tool("/data".as_ref(), LogDirOptions::new(disk.clone())).unwrap();
         for index in 0..3 {
             let log = dir.get_or_create(&TopicPartition::new("t", index), None).unwrap();
+            log.append_record(None, Some(b"value")).unwrap();
             log.flush(true).unwrap();
         }
         dir.shutdown().unwrap();
@@ -208,7 +209,7 @@ fn a_topic_without_an_entry_can_be_deleted_after_its_folders_are_back() {
         };
         move_folders("/data/t", "/aside");
         let store = reopen(&disk);
-        assert_eq!(store.topics(), ["t"]);
+        assert_eq!(store.topics(), ["t"], "{}", store.recovery());
 
         move_folders("/aside", "/data/t");
         assert_eq!(store.topic("t").unwrap().partitions().len(), 3);

@@ -282,7 +282,7 @@ fn repair_loses_only_the_damaged_batch_of_a_pending_file() {
 #[test]
 fn repair_loses_only_the_damaged_frame() {
     with_fixed_schedule(|| {
-        for (frame, byte) in (0..3).flat_map(|frame| [3, 26, 40, 140].map(|byte| (frame, byte))) {
+        for (frame, byte) in (0..3).flat_map(|frame| [3, 26, 40, 78, 102].map(|byte| (frame, byte))) {
             let killed = Killed::after(&[Journalled; 3]);
             killed.edit(JOURNAL, |bytes| bytes[(frame + 1) * FRAME + byte] ^= 1);
 
@@ -317,7 +317,7 @@ fn an_open_that_accepts_a_damaged_last_frame_reports_and_saves_it() {
     with_fixed_schedule(|| {
         assert_eq!(Killed::after(&[Journalled; 3]).open().unwrap().0.recovery().to_string(), "");
 
-        for byte in [0, 15, 16, 24, 27, 28, 35, 40, 140] {
+        for byte in [0, 15, 16, 24, 27, 28, 35, 40, 63, 75, 78, 90, 102] {
             let killed = Killed::after(&[Journalled; 3]);
             killed.edit(JOURNAL, |bytes| bytes[3 * FRAME + byte] ^= 1);
             let damaged = killed.read(JOURNAL);
