@@ -488,7 +488,7 @@ impl Maintenance {
 
         if let (Some(cap), false) = (queue.cap(), archived) {
             let _permit = Permit::new();
-            oversized::trim_below_cap(log, cap, queue.take_refused())?;
+            oversized::trim_below_cap(log, cap, &queue.take_refused())?;
         }
 
         self.catalog.unless_disk_full(written.map_err(Into::into))

@@ -63,7 +63,7 @@ pub(crate) fn shrink(log: &StoreLog, apply_limit: bool) -> Result<()> {
 ///
 /// Whole segments can keep a quarter more than the limit. Deleted records do not count towards the cap, so nothing is copied.
 /// At least the limit remains, unless its oldest batch has blocked one of the `refused` appends.
-pub(crate) fn trim_below_cap(log: &StoreLog, cap: u64, refused: Refused) -> Result<()> {
+pub(crate) fn trim_below_cap(log: &StoreLog, cap: u64, refused: &[Refused]) -> Result<()> {
     let config = log.config();
     let Some(limit) =
         config.retention_size_max().filter(|&limit| config.cleanup_policy.delete && limit < cap)
@@ -96,7 +96,9 @@ pub(crate) fn trim_below_cap(log: &StoreLog, cap: u64, refused: Refused) -> Resu
     // The batch with the last excess byte stays if the limit needs it, unless it would block an append for good.
     let kept_with_last = kept_max + excess.saturating_sub(place.position);
     let is_needed = kept_with_last.saturating_sub(batch.size() as u64) < limit;
-    let blocks_append = last.get().unsigned_abs() < refused.end && kept_with_last + refused.bytes > cap;
+    let blocks_append = refused
+        .iter()
+        .any(|append| last.get().unsigned_abs() < append.end && kept_with_last + append.bytes > cap);
     let start = if is_needed && !blocks_append { last } else { batch.next_offset() };
 
     if start > log.log_start_offset() {

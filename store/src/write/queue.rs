@@ -102,12 +102,12 @@ pub(crate) struct Cleanup {
     pub(crate) alarm: Arc<SpaceAlarm>,
 }
 
-/// A summary of the appends that a cap has refused.
-#[derive(Clone, Copy, Debug, Default)]
+/// An append that a cap has refused.
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Refused {
-    /// The size of the largest one.
+    /// Its size.
     pub(crate) bytes: u64,
-    /// The end of the records at the last refusal. Later ones have not blocked an append.
+    /// The end of the records at that time. Later ones have not blocked it.
     pub(crate) end: u64,
 }
 
@@ -143,8 +143,8 @@ struct State {
     unchecked_bytes: usize,
     /// The size of the readable and queued records above which appends fail.
     cap: Option<u64>,
-    /// The appends that the cap has refused since the last check of retention.
-    refused: Refused,
+    /// The appends that the cap has refused since the last check of retention. Each has a higher end and fewer bytes than the one before.
+    refused: Vec<Refused>,
     room_waiters: RoomWaiters,
     /// Whether the pool has a job for this queue.
     has_job: bool,
@@ -278,7 +278,7 @@ impl Queue {
                 ledger: Ledger::new(queue.clone(), &log),
                 unchecked_bytes: 0,
                 cap: None,
-                refused: Refused::default(),
+                refused: Vec::new(),
                 room_waiters: RoomWaiters::default(),
                 has_job: false,
                 is_listed: false,
@@ -352,7 +352,7 @@ impl Queue {
     }
 
     /// Returns the appends that the cap has refused since the last call.
-    pub(crate) fn take_refused(&self) -> Refused {
+    pub(crate) fn take_refused(&self) -> Vec<Refused> {
         std::mem::take(&mut self.state.lock().refused)
     }
 

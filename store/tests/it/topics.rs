@@ -251,6 +251,8 @@ fn a_batch_that_follows_a_refused_append_has_not_blocked_it() {
     assert!(matches!(append(75_000), Err(Error::PartitionFull { .. })));
     append(60_000).unwrap();
     partition.flush_to_segments().unwrap();
+    // This one fits once the first record is gone.
+    assert!(matches!(append(20_000), Err(Error::PartitionFull { .. })));
 
     store.run_maintenance().unwrap();
     assert_eq!(offsets(&partition), [1]);

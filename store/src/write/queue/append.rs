@@ -5,6 +5,7 @@ use std::mem;
 use std::sync::Arc;
 use std::task::Poll;
 
+use super::Refused;
 use kseg_format::BATCH_OVERHEAD;
 use kseg_log::Offset;
 use kseg_log::runtime::{Clock, SystemClock};
@@ -217,8 +218,12 @@ impl Queue {
         }
 
         if stored.saturating_add((state.next.bytes + size) as u64) > limit {
-            state.refused.bytes = state.refused.bytes.max(size as u64);
-            state.refused.end = state.next.offsets.end;
+            let refused = Refused { bytes: size as u64, end: state.next.offsets.end };
+            let larger = state.refused.partition_point(|earlier| earlier.bytes > refused.bytes);
+            state.refused.truncate(larger);
+            if state.refused.last().is_none_or(|earlier| earlier.end < refused.end) {
+                state.refused.push(refused);
+            }
             return Err(Error::PartitionFull { path: self.log.dir().into(), limit });
         }
         Ok(())
