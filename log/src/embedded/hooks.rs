@@ -237,6 +237,9 @@ pub(crate) fn before_removing_partition(
     partition: &TopicPartition,
     open: Option<&Log>,
 ) -> Result<()> {
+    // The removal can fail after the folder is gone.
+    dir.store.new_folders.lock().remove(partition);
+
     if let Some(log) = open {
         dir.store.journal.expel(&log.inner)?;
         if let Some(claim) = log.inner.recorder.claim() {
@@ -255,7 +258,6 @@ pub(crate) fn needs_no_recovery(dir: &DirInner, partition: &TopicPartition) -> b
 
 /// Makes [`needs_no_recovery`] false for a partition.
 pub(crate) fn forget_partition(dir: &DirInner, partition: &TopicPartition) {
-    dir.store.new_folders.lock().remove(partition);
     dir.store.untouched.lock().remove(partition);
 }
 

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_repair::{Problem, Repair, Severity, StepKind, Verifier};
-use kseg_store::{Record, Result, Store, TopicConfig};
+use kseg_store::{ErrorKind, Record, Result, Store, TopicConfig};
 
 use crate::topics::{builder, first, offsets};
 
@@ -142,4 +142,21 @@ fn a_new_topic_leaves_whatever_has_the_name_of_a_partition() {
     names.remove_dir_all("/data/copied-1".as_ref()).unwrap();
     store.close().unwrap();
     assert_whole(&open(&disk), Loss::Nothing);
+}
+
+#[test]
+fn a_creation_succeeds_after_one_that_could_not_be_undone() {
+    let faulty = Arc::new(Faulty::new(Arc::new(PowerLoss::new())));
+    let store = builder(faulty.clone()).open("/data").unwrap();
+    store.topic("old").unwrap();
+    let config = || TopicConfig::new().partitions(2);
+
+    faulty.inject(Fault::on(Call::WriteFile).nth(3).always().error(Fault::EMFILE));
+    faulty.inject(Fault::on(Call::SyncDir).always().error(Fault::EMFILE));
+    assert_eq!(store.topic_with("new", config()).unwrap_err().kind(), ErrorKind::ProcessLimit);
+    faulty.clear();
+
+    let partition = first(&store, "new", config());
+    partition.append(Record::new("value")).unwrap().wait().unwrap();
+    assert_eq!(offsets(&partition), [0]);
 }
