@@ -220,7 +220,7 @@ fn has_lost_frames(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<bool
 
 /// Returns the ids of the topics that have folders.
 ///
-/// A crash can leave new folders without their id. If they are all that a topic has, it gets an id again.
+/// A crash can leave new folders without their id, or with an empty file for it. If they are all that a topic has, it gets an id again.
 fn ids_of_folders(
     backend: &dyn Backend,
     snapshot: &DirSnapshot,
@@ -242,8 +242,11 @@ fn ids_of_folders(
             ids.entry(folder.partition.topic).or_insert(id);
             continue;
         }
+        let files = names.list(&folder.path)?;
+        let had_id = folder.partition.topic == POSITIONS_TOPIC
+            || files.iter().any(|file| file.name == PartitionMetadata::FILE_NAME);
         let is_used = is_being_removed(&folder.partition.to_string())
-            || !names.list(&folder.path)?.iter().all(fits_new_partition);
+            || !(had_id || files.iter().all(fits_new_partition));
         *is_new.entry(folder.partition.topic).or_insert(true) &= !is_used;
     }
 

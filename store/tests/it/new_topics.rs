@@ -160,3 +160,25 @@ fn a_creation_succeeds_after_one_that_could_not_be_undone() {
     partition.append(Record::new("value")).unwrap().wait().unwrap();
     assert_eq!(offsets(&partition), [0]);
 }
+
+#[test]
+fn a_repair_gives_an_id_to_a_new_topic_that_has_lost_its_entry() {
+    let (disk, store) = with_new_topics();
+    let partition = first(&store, "large", TopicConfig::new());
+    partition.append(Record::new(vec![7; 100_000])).unwrap().wait().unwrap();
+
+    let disk = Arc::new(disk.after(Loss::Nothing));
+    disk.names().write("/data/large-0/partition.metadata".as_ref(), b"", true).unwrap();
+    for name in ["kseg-journal.0", "kseg-journal.1", "kseg-manifest"] {
+        assert!(disk.names().remove(&Path::new("/data").join(name)).unwrap());
+    }
+
+    // A transaction needs the id.
+    let store = builder(disk).self_repair(true).open("/data").unwrap();
+    assert!(store.recovery().lost_settings.contains(&"large".to_owned()), "{}", store.recovery());
+    let partition = first(&store, "large", TopicConfig::new());
+    let mut transaction = store.transaction();
+    transaction.append(&partition, Record::new("value")).unwrap();
+    transaction.commit().unwrap().wait().unwrap();
+    assert_eq!(offsets(&partition), [0, 1]);
+}
