@@ -247,9 +247,9 @@ impl Run {
 
         let read = |name| self.disk().names().read(&Path::new(ROOT).join(name), u64::MAX).ok().flatten();
         for journal in damage.iter().filter(|one| one.target == Target::Journal) {
-            let files = Vec::from_iter(
-                ["kseg-topics.json", "kseg-topics.changes", "kseg-manifest"].into_iter().filter_map(read),
-            );
+            let mut files =
+                Vec::from_iter(["kseg-topics.json", "kseg-topics.changes"].into_iter().filter_map(read));
+            files.extend(read("kseg-manifest").map(valid_manifest));
             for name in self.topic_names() {
                 let line = format!(r#"["{name}",{{"id":""#);
                 let ids = positions_after(&journal.original, line.as_bytes())
@@ -466,4 +466,19 @@ fn damaged_offsets(path: &Path, segment: &[u8], harm: Harm, next_base: Option<u6
 /// Returns the position after each occurrence of `part`.
 fn positions_after(bytes: &[u8], part: &[u8]) -> impl Iterator<Item = usize> {
     bytes.windows(part.len()).zip(part.len()..).filter(move |(window, _)| *window == part).map(|(_, end)| end)
+}
+
+/// Returns the frames of a manifest up to the first invalid one, which ends the file.
+fn valid_manifest(mut file: Vec<u8>) -> Vec<u8> {
+    const HEADER: usize = 16;
+    const FIELDS: usize = 12;
+
+    let end_of = |at: usize| {
+        let len = u32::from_be_bytes(*file.get(at..at + FIELDS)?.last_chunk()?) as usize;
+        let (frame, checksum) = file.get(at..at + FIELDS + len + 4)?.split_last_chunk()?;
+        (crc32c::crc32c(frame).to_be_bytes() == *checksum).then_some(at + frame.len() + 4)
+    };
+    let end = std::iter::successors(Some(HEADER), |&at| end_of(at)).last();
+    file.truncate(end.unwrap_or(0));
+    file
 }

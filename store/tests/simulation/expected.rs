@@ -27,7 +27,7 @@ pub(crate) enum Symptom {
     ReaderFindsTopicDeleted,
     /// A reader reports a batch as corrupt that no damage has reached.
     UndamagedBatchIsCorrupt,
-    /// This topic is missing, or lacks settings or partitions.
+    /// This topic is missing, lacks settings or partitions, or has its records under a new id.
     EntryIsLost(&'static str),
 }
 

@@ -173,9 +173,12 @@ impl Oracle {
             let (name, count) = (topic.plan.name, topic.partitions.len());
             require!(Topics => Some(Symptom::EntryIsLost(name)), count == topic.plan.partitions as usize, "topic {name} has {count} partitions");
 
+            let has_new_id = self.topics.iter().all(|known| known.id != topic.id);
             for (index, partition) in (0..).zip(&topic.partitions) {
                 let place = self.place(topic.plan, &topic.id, index, confirmed);
-                self.identify(place, &partition.records)?;
+                self.identify(place, &partition.records).map_err(|found| {
+                    if has_new_id { found.showing(Some(Symptom::EntryIsLost(name))) } else { found }
+                })?;
                 views.push((place, partition));
             }
         }
