@@ -476,7 +476,7 @@ fn valid_manifest(mut file: Vec<u8>) -> Vec<u8> {
     let end_of = |at: usize| {
         let len = u32::from_be_bytes(*file.get(at..at + FIELDS)?.last_chunk()?) as usize;
         let (frame, checksum) = file.get(at..at + FIELDS + len + 4)?.split_last_chunk()?;
-        (crc32c::crc32c(frame).to_be_bytes() == *checksum).then_some(at + frame.len() + 4)
+        (kseg_format::crc32c_append(0, frame).to_be_bytes() == *checksum).then_some(at + frame.len() + 4)
     };
     let end = std::iter::successors(Some(HEADER), |&at| end_of(at)).last();
     file.truncate(end.unwrap_or(0));
