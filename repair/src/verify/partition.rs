@@ -168,18 +168,18 @@ impl<'a> Partition<'a> {
             && let Some(known_start) = partition.known_start()
         {
             // The epochs lag behind retention, whereas a store's manifest records it first.
-            let has_lost_start = |key| {
-                let losses = directory.snapshot.accepted_losses(key);
-                losses.iter().any(|lost| lost.start.get() < first)
-            };
-            let key = partition.key.as_ref().filter(|key| !has_lost_start(key));
+            let losses =
+                partition.key.as_ref().map_or(&[][..], |key| directory.snapshot.accepted_losses(key));
+            let key = partition.key.as_ref().filter(|_| losses.iter().all(|lost| lost.start.get() >= first));
             // In place of a damaged manifest, a claim is inferred from the very files that are being checked.
             let claim = key.and_then(|key| directory.snapshot.recorded_claim(key)).filter(|claim| {
                 claim.segments.is_some()
                     || !matches!(directory.snapshot.stored.condition, Condition::Lost | Condition::Older)
             });
             let start = known_start.max(claim.map_or(Offset::ZERO, |claim| claim.offsets.start));
-            let offsets = start.get().max(partition.log_start)..first;
+            let start = start.max(Offset::new(partition.log_start));
+            let accepted = losses.iter().find(|lost| lost.contains(&start));
+            let offsets = accepted.map_or(start, |lost| lost.end).get()..first;
             let is_claimed = partition.is_claimed(&offsets);
             partition.gap(None, offsets, is_claimed).into_iter().for_each(|found| report.add(found));
         }

@@ -8,7 +8,7 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::internal::store::open_for_tool;
 use kseg_log::{Log, LogDir, LogDirOptions, Offset, TopicPartition};
-use kseg_repair::{Repair, Trim, Verifier};
+use kseg_repair::{Problem, Repair, Trim, Verifier};
 use kseg_store::{ErrorKind, Health, Record, Store, TopicConfig};
 
 use crate::read::{append, append_segments, open, small_segments};
@@ -413,6 +413,22 @@ fn remove_first_segment(disk: &PowerLoss, root: &str) {
     for extension in ["log", "index", "timeindex"] {
         disk.names().remove(format!("{root}/t-0/{:020}.{extension}", 0).as_ref()).unwrap();
     }
+}
+
+#[test]
+fn an_accepted_loss_explains_the_offsets_after_the_first_epoch() {
+    with_fixed_schedule(|| {
+        let disk = closed();
+        remove_first_segment(&disk, "/data");
+        let store = builder(disk.clone()).self_repair(true).open("/data").unwrap();
+        assert_eq!(offsets(&store), [1, 2, 3]);
+        store.close().unwrap();
+
+        // The replay of a deletion inside the loss can leave the epochs there.
+        disk.names().write("/data/t-0/leader-epoch-checkpoint".as_ref(), b"0\n1\n0 0\n", true).unwrap();
+        let report = Verifier::new(&*disk).directory("/data".as_ref()).unwrap();
+        assert!(report.findings.iter().all(|finding| finding.problem != Problem::OffsetGap), "{report:?}");
+    });
 }
 
 #[test]
