@@ -215,7 +215,10 @@ fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft)
 fn has_lost_frames(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<bool> {
     let is_damaged = Summary::of(backend, snapshot.root())
         .is_ok_and(|found| found.is_some_and(|it| !it.damage.is_empty()));
-    Ok(!snapshot.is_closed() && (is_damaged || snapshot.journal_loss(backend)?.is_some()))
+    // The lock of the repair would pass for that of a running store.
+    let is_missing =
+        snapshot.journal_loss_without_manifest(backend)?.or(snapshot.journal_loss(backend)?).is_some();
+    Ok(!snapshot.is_closed() && (is_damaged || is_missing))
 }
 
 /// Returns the ids of the topics that have folders.

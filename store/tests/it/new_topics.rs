@@ -175,10 +175,28 @@ fn a_repair_gives_an_id_to_a_new_topic_that_has_lost_its_entry() {
 
     // A transaction needs the id.
     let store = builder(disk).self_repair(true).open("/data").unwrap();
-    assert!(store.recovery().lost_settings.contains(&"large".to_owned()), "{}", store.recovery());
+    assert_eq!(store.recovery().lost_settings, ["empty", "large", "new"]);
     let partition = first(&store, "large", TopicConfig::new());
     let mut transaction = store.transaction();
     transaction.append(&partition, Record::new("value")).unwrap();
     transaction.commit().unwrap().wait().unwrap();
     assert_eq!(offsets(&partition), [0, 1]);
+}
+
+#[test]
+fn a_repair_of_a_lost_journal_succeeds_or_reports_the_full_disk() {
+    let (disk, _store) = with_new_topics();
+    let faulty = Arc::new(Faulty::new(Arc::new(disk.after(Loss::Nothing))));
+    for name in ["kseg-journal.0", "kseg-journal.1"] {
+        assert!(faulty.names().remove(&Path::new("/data").join(name)).unwrap());
+    }
+    let open = || builder(faulty.clone()).self_repair(true).open("/data");
+
+    for (call, name) in [(Call::Replace, "kseg-topics.json"), (Call::WriteFile, "kseg-topics.json.tmp")] {
+        faulty.inject(Fault::on(call).under(format!("/data/{name}")).always().error(Fault::ENOSPC));
+    }
+    assert_eq!(open().unwrap_err().kind(), ErrorKind::DiskFull);
+
+    faulty.clear();
+    assert_eq!(open().unwrap().topics(), ["empty", "new", "old"]);
 }

@@ -286,7 +286,12 @@ impl DirInner {
 
         let losses = std::mem::take(&mut *replay.losses.lock());
         match list_journalled_topics(self) {
-            Err(error) if error.is_disk_full() && !losses.skipped => self.store.journal.keep_replayed(),
+            // A lost journal that stays would fail the next open.
+            Err(error)
+                if error.is_disk_full() && !losses.skipped && matches!(self.journal_loss(), Ok(None)) =>
+            {
+                self.store.journal.keep_replayed()
+            }
             listed => listed.inspect_err(|_| replay.abandon())?,
         }
         if self.store.journal.has_replayed() {
