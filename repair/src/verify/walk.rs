@@ -340,7 +340,7 @@ impl<'a> Walk<'a> {
     fn note_unchecked(&mut self, position: u64, header: &BatchHeader, limit: &DecodeError) {
         let finding = self.unchecked.take().unwrap_or_else(|| {
             let message = format!("{limit}; the checksum is valid, but the records were not checked");
-            Finding::new(Problem::Limit, &*self.scanner.file.path, message)
+            Finding::new(Problem::Limit, &self.scanner.file.path, message)
         });
 
         let offsets = span(header);

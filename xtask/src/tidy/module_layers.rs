@@ -21,7 +21,7 @@ const ORDERS: &[(&str, &str)] = &[
          > producer, leader_epoch, config > dir_lock, legacy, offset_checkpoint, offloaded, partition_metadata, segment_names, start_file, swap_list, unsynced_roll \
          > checked_line, topic_name, own_files, file_limits > runtime > error > extensible, sync",
     ),
-    ("repair/src", "guides, internal > repair > verify > sync"),
+    ("repair/src", "guides, internal > repair > verify > folder_stamps, sync"),
     (
         "store/src",
         "guides > internal, testing > open > backup > read > handles > upkeep > topics > write > space > tasks, convert, recent > error > sync",
