@@ -235,7 +235,7 @@ fn check_files(ensemble: &Ensemble<'_>, dir: &Dir, log: Option<&NodeAssignment>,
             .command("preview the repair, which restores a missing id", ensemble.repair(&dir.path))
             .action("after a disk replacement, remove and add the controller with kafka-metadata-quorum.sh");
     }
-    if !is_observer && log.is_some_and(|log| has_records(log)) && !folder.join(QUORUM_STATE).exists() {
+    if !is_observer && log.is_some_and(has_records) && !folder.join(QUORUM_STATE).exists() {
         report
             .add(
                 Severity::Advice,
