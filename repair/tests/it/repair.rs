@@ -458,6 +458,25 @@ fn the_next_segment_reveals_a_wrong_leader_epoch() {
 }
 
 #[test]
+fn a_raised_first_epoch_is_found_with_an_empty_epoch_file() {
+    for (byte, has_next_segment) in [(12, true), (15, true), (13, false)] {
+        let script = Script::new("x | x");
+        overwrite(&script.bench, "leader-epoch-checkpoint", b"");
+        script.damage(0, |bytes| bytes[byte] = 8);
+        if !has_next_segment {
+            script.truncate(1, 0);
+        }
+
+        script.repair(StepKind::Lost);
+
+        let offsets = if has_next_segment { vec![0, 1] } else { vec![0] };
+        assert_eq!(verified(&script.bench), (offsets, 2), "byte {byte}");
+        let epochs = crate::support::epochs(&script.bench.open_unclean(0));
+        assert!(epochs.iter().all(|&(epoch, _)| epoch == 0), "byte {byte}: {epochs:?}");
+    }
+}
+
+#[test]
 fn two_raised_epochs_at_the_start_of_a_segment_are_no_new_leader() {
     for (layout, first) in [("x x x x | x", 0), ("x | x x x x", 1), ("x x | x x | x", 0)] {
         for epochs in [[1, 1], [1, 2], [4, 2]] {

@@ -241,15 +241,11 @@ impl Walk<'_> {
         let is_listed = epochs.binary_search_by_key(&found, |entry| entry.epoch.get()).is_ok();
         // The file has no entry for deleted records, whose epochs cannot exceed its first one.
         let first_listed = epochs.first().map(|entry| entry.epoch.get());
+        // A log without replicas leaves the file empty for its first epoch.
+        let earlier = expected.or(before).or(first_listed).unwrap_or(0);
         let wrong = match (before, after) {
             _ if found < 0 => true,
-            (_, None)
-                if expected
-                    .or(before)
-                    .or(first_listed)
-                    .zip(self.next_segment_epoch())
-                    .is_some_and(|(earlier, later)| (earlier..found).contains(&later)) =>
-            {
+            (_, None) if self.next_segment_epoch().is_some_and(|later| (earlier..found).contains(&later)) => {
                 true
             }
             (_, Some(after)) if after == found => false,
@@ -282,7 +278,9 @@ impl Walk<'_> {
                         })
                 }
             },
-            (None, None) => expected.or(first_listed).is_some_and(far_from),
+            // A repair would copy a raised bit to the batches that stand in for the lost ones after it.
+            (None, None) if epochs.is_empty() => found.count_ones() == 1 && far_from(0),
+            (None, None) => far_from(earlier),
         };
         Ok(wrong.then(|| match expected.or(before).or(after).or(first_listed) {
             Some(expected) => format!("expected leader epoch {expected}, found {found}"),
