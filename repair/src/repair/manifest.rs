@@ -192,7 +192,10 @@ fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft)
         }
     }
     for (name, topic) in unlisted.into_iter().flat_map(|unlisted| unlisted.0) {
-        if !topics.0.contains_key(&name) && !stale.contains(&topic.id) {
+        if snapshot.is_being_deleted(&name) {
+            // The next open finishes the deletion. Without an entry, it would take the folders for those of a broker.
+            topics.0.entry(name).or_insert(topic);
+        } else if !topics.0.contains_key(&name) && !stale.contains(&topic.id) {
             let message = format!(
                 "restore topic {name} without retention limits, because its settings are lost; set them again"
             );

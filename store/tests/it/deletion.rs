@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_io_backends::{Cache, Engine, Loss};
+use kseg_io_backends::{Backend, Cache, Engine, Loss, PowerLoss};
 use kseg_log::{LogDir, LogDirOptions};
 use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
 
@@ -57,6 +57,57 @@ fn an_interrupted_deletion_leaves_the_topic_whole_or_gone() {
             return false;
         }
         true
+    });
+}
+
+/// Calls `check` with the disk after a kill at each call of the deletion of a topic whose log starts at 1.
+fn after_each_kill_of_a_deletion(check: fn(Arc<PowerLoss>, u64)) {
+    let closed = Arc::new(PowerLoss::new());
+    let store = open(closed.clone());
+    let partition = first(&store, "t", TopicConfig::new());
+    (0..3).for_each(|_| append(&partition, 0));
+    partition.delete_before(1).unwrap();
+    store.close().unwrap();
+
+    for call in 1.. {
+        let disk = Arc::new(closed.after(Loss::Nothing));
+        let store = open(disk.clone());
+        disk.cut_at(disk.calls() + call);
+        drop(store.delete_topic("t"));
+        if !disk.is_off() {
+            break;
+        }
+        check(Arc::new(disk.after(Loss::Nothing)), call);
+    }
+}
+
+#[test]
+fn a_resumed_deletion_leaves_no_offsets_to_a_topic_of_its_name() {
+    after_each_kill_of_a_deletion(|disk, call| {
+        let store = open(disk.clone());
+        let is_deleted = store.topics().is_empty();
+        store.close().unwrap();
+
+        let store = open(disk.clone());
+        append(&first(&store, "t", TopicConfig::new()), 0);
+        store.flush().unwrap();
+        let store = open(Arc::new(disk.after(Loss::Everything)));
+
+        let expected = if is_deleted { vec![0] } else { vec![1, 2, 3] };
+        assert_eq!(offsets(&first(&store, "t", TopicConfig::new())), expected, "call {call}");
+        assert_eq!(store.recovery().warnings, [""; 0], "call {call}");
+    });
+}
+
+#[test]
+fn a_store_repairs_its_lost_topics_file_during_a_deletion() {
+    after_each_kill_of_a_deletion(|disk, call| {
+        let expected = open(Arc::new(disk.after(Loss::Nothing))).topics();
+        assert!(disk.names().remove("/data/kseg-topics.json".as_ref()).unwrap());
+
+        let store = builder(disk).self_repair(true).open("/data");
+
+        assert_eq!(store.unwrap_or_else(|error| panic!("call {call}: {error}")).topics(), expected);
     });
 }
 

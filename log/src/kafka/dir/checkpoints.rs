@@ -51,6 +51,16 @@ impl CheckpointedOffsets {
         }
     }
 
+    /// Removes the partitions of `topic`.
+    pub(super) fn remove_topic(&mut self, topic: &str) {
+        let range = TopicPartition::new(topic, i32::MIN)..=TopicPartition::new(topic, i32::MAX);
+        for offsets in [&mut self.recovery_points, &mut self.log_starts, &mut self.high_watermarks] {
+            while let Some(partition) = offsets.range(range.clone()).next().map(|(key, _)| key.clone()) {
+                offsets.remove(&partition);
+            }
+        }
+    }
+
     /// Takes over the current offsets of `log`.
     fn update(&mut self, partition: TopicPartition, log: &Log) {
         let marks = log.inner.marks();

@@ -353,6 +353,10 @@ impl DirInner {
             }
             Ok(())
         });
+        if renamed.is_ok() {
+            // An earlier process may have removed some of the folders.
+            self.marks.lock().remove_topic(name);
+        }
         let finished = match self.is_only_copy() {
             // One sync covers all renames. The checkpoints are corrected before a partition's name is used again.
             true => self.track_health(self.options.backend.names().sync_dir(&self.path).map_err(Error::from)),
