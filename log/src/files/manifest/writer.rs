@@ -442,7 +442,12 @@ impl ManifestWriter {
         frames.extend(codec::progress_frame(state.sequence, &state.manifest));
 
         let written_end = len + frames.len() as u64;
-        write_all(&*self.file(state)?, len, Bytes::from(frames).into())?;
+        let file = match self.file(state) {
+            // Another program has removed it.
+            Err(error) if error.verdict() == Verdict::Absent => return self.replace(state),
+            file => file?,
+        };
+        write_all(&*file, len, Bytes::from(frames).into())?;
         state.len = Some(end);
         state.close_at = state.manifest.close.map(|_| end);
 
