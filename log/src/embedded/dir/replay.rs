@@ -256,6 +256,7 @@ impl DirInner {
                 persist_marked(backend, &path, &*backend.open(&path, OpenHow::Write)?, range)?;
             }
         }
+        let mut lacks_commit = false;
         kseg_journal::replay(backend, &self.path, |event| match event {
             Event::Entry(entry) => replay.add(entry),
             Event::Damage { path, position, is_last_frame: false, .. } => {
@@ -263,7 +264,9 @@ impl DirInner {
             }
             Event::InvalidLastFrame { path, position, bytes, .. } => {
                 // The frame may have been intact when the open checked it.
-                if matches!(on_damage, OnDamage::Refuse) && mode.on_gap != OnGap::Fill {
+                if !matches!(on_damage, OnDamage::Refuse) {
+                    lacks_commit |= Damage::lost_frame(backend, &self.path, &event)?.is_some();
+                } else if mode.on_gap != OnGap::Fill {
                     self.check_frame(&event)?;
                 }
                 replay.drop_last_frame(path, position, bytes)
@@ -286,9 +289,12 @@ impl DirInner {
 
         let losses = std::mem::take(&mut *replay.losses.lock());
         match list_journalled_topics(self) {
-            // A lost journal that stays would fail the next open.
+            // A lost or damaged journal that stays would fail the next open.
             Err(error)
-                if error.is_disk_full() && !losses.skipped && matches!(self.journal_loss(), Ok(None)) =>
+                if error.is_disk_full()
+                    && !losses.skipped
+                    && !lacks_commit
+                    && matches!(self.journal_loss(), Ok(None)) =>
             {
                 self.store.journal.keep_replayed()
             }
