@@ -2,8 +2,11 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Overlay, PowerLoss};
+use kseg_log::LogDirOptions;
+use kseg_log::internal::store::open_preview;
 use kseg_repair::{Problem, Repair, Severity, StepKind, Verifier};
 use kseg_store::{ErrorKind, Record, Result, Store, TopicConfig};
 
@@ -185,18 +188,92 @@ fn a_repair_gives_an_id_to_a_new_topic_that_has_lost_its_entry() {
 
 #[test]
 fn a_repair_of_a_lost_journal_succeeds_or_reports_the_full_disk() {
+    repair_on_a_full_disk(|disk, path| assert!(disk.names().remove(path).unwrap()));
+}
+
+#[test]
+fn a_repair_of_a_damaged_last_frame_reports_the_full_disk() {
+    repair_on_a_full_disk(|disk, path| {
+        let mut bytes = disk.names().read(path, u64::MAX).unwrap().unwrap();
+        if let Some(at) = bytes.windows(7).rposition(|text| text == b"\"empty\"") {
+            bytes[at] ^= 1;
+            disk.names().write(path, &bytes, true).unwrap();
+        }
+    });
+}
+
+/// Applies `damage` to both files of the journal, and opens the store while `kseg-topics.json` cannot be written.
+fn repair_on_a_full_disk(damage: fn(&dyn Backend, &Path)) {
     let (disk, _store) = with_new_topics();
     let faulty = Arc::new(Faulty::new(Arc::new(disk.after(Loss::Nothing))));
     for name in ["kseg-journal.0", "kseg-journal.1"] {
-        assert!(faulty.names().remove(&Path::new("/data").join(name)).unwrap());
+        damage(&*faulty, &Path::new("/data").join(name));
     }
     let open = || builder(faulty.clone()).self_repair(true).open("/data");
 
     for (call, name) in [(Call::Replace, "kseg-topics.json"), (Call::WriteFile, "kseg-topics.json.tmp")] {
         faulty.inject(Fault::on(call).under(format!("/data/{name}")).always().error(Fault::ENOSPC));
     }
-    assert_eq!(open().unwrap_err().kind(), ErrorKind::DiskFull);
+    let error = open().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::DiskFull, "{error}");
 
     faulty.clear();
     assert_eq!(open().unwrap().topics(), ["empty", "new", "old"]);
+}
+
+/// Returns a backend that runs `event` before its `nth` call, and the number of its calls.
+fn interrupted(
+    disk: &Arc<PowerLoss>,
+    nth: u64,
+    event: impl Fn() + Send + Sync + 'static,
+) -> (Arc<Faulty>, Arc<AtomicU64>) {
+    let calls = Arc::new(AtomicU64::new(0));
+    let counted = calls.clone();
+    let faulty = Faulty::with_rule(disk.clone(), move |_, _, _| {
+        if counted.fetch_add(1, Relaxed) == nth {
+            event();
+        }
+        None
+    });
+    (Arc::new(faulty), calls)
+}
+
+#[test]
+fn a_close_replaces_a_manifest_that_is_removed_before_it_is_opened() {
+    for nth in 0.. {
+        let disk = Arc::new(PowerLoss::new());
+        let (damaged, opens) = (disk.clone(), Arc::new(AtomicU64::new(u64::MAX / 2)));
+        let counted = opens.clone();
+        let faulty = Faulty::with_rule(disk.clone(), move |call, path, _| {
+            if call == Call::Open && path.ends_with("kseg-manifest") && counted.fetch_add(1, Relaxed) == nth {
+                damaged.names().remove(path).unwrap();
+            }
+            None
+        });
+        let store = builder(Arc::new(faulty)).open("/data").unwrap();
+        opens.store(0, Relaxed);
+
+        store.close().unwrap();
+
+        assert_eq!(open(&disk).recovery().warnings, [""; 0]);
+        if opens.load(Relaxed) <= nth {
+            assert!(nth > 0, "the close opens the manifest");
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_preview_takes_no_new_topic_for_that_of_a_broker() {
+    for nth in 0.. {
+        let (disk, store) = with_new_topics();
+        let (faulty, calls) = interrupted(&disk, nth, move || drop(store.topic("later").unwrap()));
+
+        let dir = open_preview("/data".as_ref(), LogDirOptions::new(Arc::new(Overlay::new(faulty)))).unwrap();
+
+        assert!(!dir.is_broker_topic("later"), "call {nth}");
+        if calls.load(Relaxed) <= nth {
+            break;
+        }
+    }
 }

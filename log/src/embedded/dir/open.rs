@@ -1,5 +1,6 @@
 //! Opening a data directory as a store, and building the store's state from its files.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -95,12 +96,14 @@ impl LogDir {
         {
             return Err(loss.into());
         }
+        let earlier = BTreeSet::from_iter(snapshot.folders()?.into_iter().map(|one| one.partition.topic));
         LogDir::forget_journal(&options.backend, path)?;
 
         let locked = LogDir::prepare_protected(path, options)?;
         let dir = &locked.0;
         let mut config = dir.config.lock();
-        config.omit_new_topics(&*dir.options.backend, path)?;
+        let is_later = |topic: &str| snapshot.stored.manifest.is_store && !earlier.contains(topic);
+        config.omit_new_topics(&*dir.options.backend, path, is_later)?;
         let claimed =
             dir.shared.store.manifest.read(|manifest| Vec::from_iter(manifest.topics.keys().cloned()));
         claim_topics(dir, &config, &claimed);

@@ -114,19 +114,28 @@ impl ConfigResolver {
         let (changes, topics) = (changes.as_deref(), topics.as_deref());
         let files = ConfigFiles { lines, changes, topics, has_broker_files, entries: None };
         let mut resolver = Self::of_files(backend, dir, &files, sources, &LogConfig::default(), |_| None)?;
-        resolver.omit_new_topics(backend, dir)?;
+        resolver.omit_new_topics(backend, dir, |_| false)?;
         Ok(resolver)
     }
 
     /// Leaves out the topics that a running store created after its entries were read. Their folders look like a broker's.
-    pub(crate) fn omit_new_topics(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
+    ///
+    /// `is_later` names those whose entries `backend` cannot show.
+    pub(crate) fn omit_new_topics(
+        &mut self,
+        backend: &dyn Backend,
+        dir: &Path,
+        is_later: impl Fn(&str) -> bool,
+    ) -> Result<()> {
         let unlisted = self.folder_ids.topics().filter(|topic| !self.topics.0.contains_key(*topic));
-        let identified = unlisted.filter_map(|topic| {
+        let (later, others): (Vec<_>, Vec<_>) =
+            unlisted.map(str::to_owned).partition(|topic| is_later(topic));
+        let identified = others.iter().filter_map(|topic| {
             let (index, id) = self.folder_ids.first_id(topic)?;
             Some((TopicPartition::new(topic, index), id))
         });
 
-        for topic in new_topics(backend, dir, identified.collect())? {
+        for topic in new_topics(backend, dir, identified.collect())?.into_iter().chain(later) {
             self.folder_ids.remove_topic(&topic);
             self.seemingly_tiered.remove(&topic);
         }
