@@ -21,14 +21,11 @@ impl<T> Mutex<T> {
     }
 }
 
+#[derive(Default)]
 struct Condvar(env::Condvar);
 struct WaitResult(bool);
 
 impl Condvar {
-    fn new() -> Condvar {
-        Condvar(env::Condvar::default())
-    }
-
     fn notify_one(&self) {
         self.0.notify_one();
     }
