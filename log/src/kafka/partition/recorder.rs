@@ -186,7 +186,8 @@ impl Recorder {
         }
     }
 
-    fn withdraw_close(&self, log: &Inner) -> Result<()> {
+    /// Durably withdraws the record of a clean close. It would make new segments count as left over.
+    pub(super) fn withdraw_close(&self, log: &Inner) -> Result<()> {
         self.state.as_ref().map_or(Ok(()), |state| state.withdraw_close(log))
     }
 }

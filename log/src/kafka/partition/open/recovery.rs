@@ -247,6 +247,7 @@ impl Loading<'_> {
         if later.is_empty() && matches!(checked.damage, Some(CutReason::TooFar { .. })) {
             let parts = segment.overflow(None).map_err(|e| log.wrap(e))?;
             if !parts.is_empty() {
+                log.recorder.withdraw_close(log)?;
                 segment.split(&parts).map_err(|e| log.wrap(e))?;
                 self.overflowed = Some(base);
                 // Without an index, Kafka splits while loading and reopens the parts, resetting the index

@@ -246,6 +246,7 @@ impl Loading<'_> {
             if parts.is_empty() {
                 continue;
             }
+            log.recorder.withdraw_close(log)?;
             segment.split(&parts).map_err(|e| log.wrap(e))?;
             return Ok(Some(base));
         }
