@@ -67,7 +67,7 @@ fn partition_symptom(heading: &str) -> Orders {
         }
         "Batches are tiny" => orders.append((30..2030).flat_map(|offset| batch(offset, 1, 1, None))),
         "The broker starts slowly" => {
-            orders.f.remove("data/.kafka_cleanshutdown");
+            orders.mark_as_broker();
             orders.f.remove("data/recovery-point-offset-checkpoint");
         }
         "Too many open files, or \"Map failed\"" => orders.mark_as_broker(),
