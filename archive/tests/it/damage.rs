@@ -155,6 +155,12 @@ impl<'t> Trial<'t> {
         for warning in &store.recovery().warnings {
             self.accept_warning(warning);
         }
+        // The trial's files are a copy, which opens if it lacks only its newest records.
+        for loss in store.losses() {
+            if let Some(offsets) = self.expected.get_mut(loss.topic.as_str()) {
+                offsets.retain(|offset| !loss.offsets.contains(offset));
+            }
+        }
 
         for topic in self.template.acknowledged.keys() {
             self.check(
