@@ -274,6 +274,8 @@ fn a_file_below_its_limit_never_aborts_an_open() {
         for (name, size) in files() {
             let dir = dir.join(folder(name, size));
             small_store(&dir);
+            // An open reads the checkpoints only if the store is not as its close has left it.
+            fs::write(dir.join("kseg-topics.changes"), "").unwrap();
             // The larger file is refused before its contents matter.
             fs::write(dir.join(name), dense(name, size.min(crate::sample::size(MIB, 10 * MIB)))).unwrap();
             if size == 60 * MIB {

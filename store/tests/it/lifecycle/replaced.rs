@@ -147,9 +147,11 @@ fn a_replacement_in_the_middle_of_a_wrapped_call_is_not_touched() {
         let (path, moved) = (root.path().join("data"), root.path().join("moved"));
         let (armed, others) = (Arc::new(AtomicBool::new(false)), Arc::new(OnceLock::new()));
         let shared = (path.clone(), moved.clone(), armed.clone(), others.clone());
-        let backend = Watched::new(real_files::backend(), move |moment, call, _| {
+        let backend = Watched::new(real_files::backend(), move |moment, call, file| {
             let (path, moved, armed, others) = &shared;
-            if (moment, call) == (Moment::Before, at) && armed.swap(false, Ordering::Relaxed) {
+            // The second store would wait for the lock that this thread holds for that file.
+            let is_locked = file.to_string_lossy().contains("cleaner-offset-checkpoint");
+            if (moment, call) == (Moment::Before, at) && !is_locked && armed.swap(false, Ordering::Relaxed) {
                 fs::rename(path, moved).unwrap();
                 others.set(occupy(path)).unwrap();
             }
