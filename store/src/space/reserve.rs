@@ -142,9 +142,11 @@ fn size_of_spare(index: usize) -> u64 {
 /// Without a journal, the next run syncs the manifest. Without a new manifest, the old one stays. Their spares do not return
 /// while another process takes each freed block, so repeated restarts would use up the reserve.
 fn is_optional(path: &Path) -> bool {
-    let is_journal =
-        path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(own_files::JOURNAL_PREFIX));
-    is_journal || path.file_stem().is_some_and(|stem| stem == own_files::MANIFEST)
+    is_journal(path) || path.file_stem().is_some_and(|stem| stem == own_files::MANIFEST)
+}
+
+fn is_journal(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(own_files::JOURNAL_PREFIX))
 }
 
 /// Returns whether `path` is the folder or one of the first files of a new partition, other than that of the positions.
@@ -468,7 +470,12 @@ impl Reserve {
     ) -> Result<T, IoError> {
         match self.in_turn(&mut call) {
             Err(error) if is_full(&error) && self.is_permitted_for(path) => {
-                self.make_room(&mut self.spares.lock(), is_unbounded(path, position), bytes, error, call)
+                let mut spares = self.spares.lock();
+                // The first deletion of each run writes an empty frame, which is as optional as the journal.
+                if spares.serving && spares.present.len() <= ESSENTIAL && is_journal(path) {
+                    return Err(error);
+                }
+                self.make_room(&mut spares, is_unbounded(path, position), bytes, error, call)
             }
             result => result,
         }
