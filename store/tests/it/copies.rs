@@ -10,7 +10,7 @@ use crate::topics::first;
 /// Copies a directory over another one, without removing anything.
 ///
 /// Like `cp` and `rsync`, it continues if a running store has renamed or removed a listed file.
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
         let target = to.join(entry.file_name());

@@ -12,6 +12,7 @@ use kseg_repair::{Severity, Verifier};
 use kseg_store::{Partition, Record, Store, TopicConfig};
 use tempfile::TempDir;
 
+use crate::copies;
 use crate::copy_over::copied_over;
 use crate::image::as_image;
 use crate::real_store::{open, open_read_only};
@@ -140,7 +141,7 @@ fn check_all_orders(flag: &str, idle: u32, changes: &[(&str, Change)]) {
         let store = open(trial.path("data")).unwrap();
         change(&store);
         orders(&store).append(Record::new("only in the journal")).unwrap().wait().unwrap();
-        trial.copy("-a", "data", "killed");
+        copies::copy(&trial.path("data"), &trial.path("killed"));
         store.close().unwrap();
 
         let pairs = [("backup", "data"), ("backup", "killed"), ("earlier", "data"), ("earlier", "killed")];
@@ -197,7 +198,7 @@ fn an_older_log_start_revives_no_record() {
     trial.copy("-a", "data", "closed");
     let store = open(trial.path("data")).unwrap();
     fill(&orders(&store), 1);
-    trial.copy("-a", "data", "killed");
+    copies::copy(&trial.path("data"), &trial.path("killed"));
     store.close().unwrap();
 
     for (name, end) in [("closed", 30), ("killed", 31)] {
@@ -391,7 +392,7 @@ fn a_backup_of_a_restored_store_ignores_the_journal_of_its_crash() {
     let expected = contents(&store);
     orders(&store).append(Record::new("discarded")).unwrap().wait().unwrap();
     orders(&store).delete_before(31).unwrap();
-    trial.copy("-a", "data", "killed");
+    copies::copy(&trial.path("data"), &trial.path("killed"));
 
     trial.copy("-a", "backup", "killed");
     open_read_only(trial.path("killed")).unwrap().backup(trial.path("next"), |_, _| {}).unwrap();
@@ -411,7 +412,7 @@ fn a_kill_after_a_restore_hides_no_record_of_an_unused_topic() {
     trial.copy("-r", "earlier", "data");
 
     let _unused = open(trial.path("data")).unwrap();
-    trial.copy("-a", "data", "killed");
+    copies::copy(&trial.path("data"), &trial.path("killed"));
     assert_eq!(contents(&open(trial.path("killed")).unwrap()), read_only(&trial.path("earlier")));
 }
 
