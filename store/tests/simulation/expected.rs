@@ -22,6 +22,12 @@ pub(crate) enum Symptom {
     Finding(Problem, Severity),
     /// A plain copy is refused as corrupt. It counts only if compaction has replaced segments while the copy was made.
     CopyRefused,
+    /// A record is missing without a report.
+    UnreportedGap,
+    /// The same in a plain copy that lacks the manifest, and was made while compaction replaced segments.
+    GapInCopyWithoutManifest,
+    /// A copy over another moment differs only in earlier starts, each of a log that began at the end of an accepted loss.
+    StartPrecedesAcceptedLoss,
     PositionMovedBackUnreported,
     /// A reader in another process gets `Closed` for a topic that exists.
     ReaderFindsTopicDeleted,
@@ -36,6 +42,8 @@ pub(crate) enum Expected {
     ExpiryReportedAsLoss,
     UnknownLogStart,
     CopyAcrossMerge,
+    CopyWithoutManifest,
+    LostOffsetsTakenBack,
     LostPositionReport,
     ChangedIdTakenForNewTopic,
     TornWriteKept,
@@ -82,8 +90,10 @@ impl Circumstances {
             Symptom::Finding(Problem::OffsetGap, Severity::Warning) => {
                 (Expected::UnknownLogStart, self.has_emptied_manifest && has_expired_on_full_disk)
             }
-            Symptom::Finding(..) => return None,
+            Symptom::Finding(..) | Symptom::UnreportedGap => return None,
             Symptom::CopyRefused => (Expected::CopyAcrossMerge, damage.is_empty()),
+            Symptom::GapInCopyWithoutManifest => (Expected::CopyWithoutManifest, self.has_emptied_manifest),
+            Symptom::StartPrecedesAcceptedLoss => (Expected::LostOffsetsTakenBack, damage.is_empty()),
             Symptom::PositionMovedBackUnreported => {
                 (Expected::LostPositionReport, self.has_lost_power_in_recovery && !damage.is_empty())
             }
@@ -148,6 +158,10 @@ mod tests {
             (UndamagedRecordsReportedLost, &without_expiry, vec![flip("/data/kseg-manifest", 0)], None),
             (Finding(Problem::OffsetGap, Severity::Error), &emptied, vec![], None),
             (CopyRefused, &calm, vec![], Some(CopyAcrossMerge)),
+            (GapInCopyWithoutManifest, &emptied, vec![], Some(CopyWithoutManifest)),
+            (GapInCopyWithoutManifest, &full, vec![], None),
+            (UnreportedGap, &emptied, vec![], None),
+            (StartPrecedesAcceptedLoss, &calm, vec![], Some(LostOffsetsTakenBack)),
             (PositionMovedBackUnreported, &interrupted, vec![flip(SEGMENT, 30)], Some(LostPositionReport)),
             (PositionMovedBackUnreported, &full, vec![flip(SEGMENT, 30)], None),
             (ReaderFindsTopicDeleted, &calm, vec![flip(ID_FILE, 21)], Some(ChangedIdTakenForNewTopic)),

@@ -12,9 +12,10 @@ use kseg_store::{Error, StoredRecord};
 
 use crate::copy_over::copied_over;
 use crate::coverage::RarePath;
+use crate::expected::Symptom;
 use crate::oracle::Tick;
 use crate::plan::Choose;
-use crate::run::{Checked, ROOT, Rule, Run, require};
+use crate::run::{Checked, ROOT, Rule, Run, Violation, require};
 use crate::tools::builder;
 
 /// The disk after the end of a process.
@@ -52,7 +53,7 @@ impl Run {
                 self.note(format_args!("check {path:?}"));
                 self.reach(path);
                 if let Err(found) = check_copy(&top.disk, &below.disk) {
-                    self.fail(found.rule, format_args!("{path:?}: {}", found.message));
+                    self.fail_with(Violation { message: format!("{path:?}: {}", found.message), ..found });
                 }
             }
         }
@@ -65,23 +66,44 @@ impl Run {
 
 /// Checks that the `closed` store has the same contents after a copy over `below`, also at the second open.
 fn check_copy(closed: &PowerLoss, below: &PowerLoss) -> Checked {
-    let expected = match contents(&Arc::new(closed.after(Loss::Nothing))) {
+    let (expected, losses) = match contents(&Arc::new(closed.after(Loss::Nothing))) {
         Ok(contents) => contents,
         Err(error) => return Rule::Opens.broken(format_args!("the closed store: {error}")),
     };
 
     let mixed = copied_over(closed, below, Path::new(ROOT));
     for _ in 0..2 {
-        let found = match contents(&mixed) {
-            Ok(contents) => contents,
+        let mut found = match contents(&mixed) {
+            Ok((contents, _)) => contents,
             Err(error) => return Rule::Opens.broken(error),
         };
-        require!(Records, found == expected, "{} instead of {}", describe(&found), describe(&expected));
+        let (is_equal, description) = (found == expected, describe(&found));
+
+        skip_lost_offsets(&mut found, &expected, &losses);
+        let symptom = (found == expected).then_some(Symptom::StartPrecedesAcceptedLoss);
+        require!(Records => symptom, is_equal, "{description} instead of {}", describe(&expected));
     }
     Ok(())
 }
 
-fn contents(disk: &Arc<PowerLoss>) -> Result<Contents, Error> {
+/// Raises the start of each partition in `found` to the `expected` one, if that is the end of one of the `losses`.
+fn skip_lost_offsets(found: &mut Contents, expected: &Contents, losses: &[kseg_store::Loss]) {
+    for loss in losses {
+        let index = loss.partition as usize;
+        // The topic of the positions is not listed.
+        let Some((_, partitions)) = expected.get(&loss.topic) else { continue };
+        let start = partitions[index].offsets.start;
+
+        let partition = found.get_mut(&loss.topic).and_then(|(_, partitions)| partitions.get_mut(index));
+        if let Some(partition) = partition
+            && start == loss.offsets.end
+        {
+            partition.offsets.start = partition.offsets.start.max(start);
+        }
+    }
+}
+
+fn contents(disk: &Arc<PowerLoss>) -> Result<(Contents, Vec<kseg_store::Loss>), Error> {
     simulation::process(simulation::DESCRIPTOR_LIMIT, || {
         let store = builder(disk.clone()).open(ROOT)?;
         let mut found = Contents::new();
@@ -96,7 +118,8 @@ fn contents(disk: &Arc<PowerLoss>) -> Result<Contents, Error> {
             }
             found.insert(name, (topic.kafka_config(), partitions));
         }
-        store.close().map(|()| found)
+        let losses = store.losses();
+        store.close().map(|()| (found, losses))
     })
 }
 

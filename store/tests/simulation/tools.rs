@@ -158,7 +158,9 @@ impl Run {
                 self.fail_with(Violation { rule: Rule::NoFalseAlarm, message, symptom });
             }
             Err(Complaint::Violation(found)) => {
-                let symptom = found.symptom.filter(|symptom| *symptom == Symptom::CopyRefused);
+                let symptom = found.symptom.filter(|symptom| {
+                    matches!(symptom, Symptom::CopyRefused | Symptom::GapInCopyWithoutManifest)
+                });
                 let message = format!("outside {tool:?}: {}", found.message);
                 self.fail_with(Violation { rule: found.rule, message, symptom });
             }
@@ -262,7 +264,12 @@ impl Run {
             })
             && !self.excused.allows(Excuse::DroppedRecordsSeen, *era != self.era())
         {
-            self.fail(found.rule, format_args!("backup: {}", found.message));
+            let symptom = found.symptom.filter(|symptom| matches!(symptom, Symptom::EntryIsLost(_)));
+            self.fail_with(Violation {
+                rule: found.rule,
+                message: format!("backup: {}", found.message),
+                symptom,
+            });
         }
 
         let mut tools = self.tools.get();
@@ -368,8 +375,16 @@ impl Run {
         }
         self.reach(RarePath::LiveCopy);
         let has_merged = self.host.get().swaps != swaps;
-        let checked = self.check_copy(&path, Loss::Nothing, since, Demand::Nothing);
-        Ok(checked.map_err(|found| if has_merged { found } else { found.showing(None) })?)
+        let lacks_manifest =
+            matches!(self.disk().names().stat(&Path::new(&path).join("kseg-manifest")), Ok(None));
+        let Err(found) = self.check_copy(&path, Loss::Nothing, since, Demand::Nothing) else { return Ok(()) };
+
+        let symptom = match found.symptom {
+            _ if !has_merged => None,
+            Some(Symptom::UnreportedGap) if lacks_manifest => Some(Symptom::GapInCopyWithoutManifest),
+            other => other,
+        };
+        Err(found.showing(symptom).into())
     }
 
     /// Copies the closed store over an earlier copy, which then has all of its records.

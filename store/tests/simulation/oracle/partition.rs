@@ -227,7 +227,7 @@ impl Oracle {
                 && self.can_destroy(place, offset)
                 && self.has_lost_file(place);
             require!(
-                Records => is_reported.then_some(Symptom::UndamagedBatchIsCorrupt),
+                Records => Some(if is_reported { Symptom::UndamagedBatchIsCorrupt } else { Symptom::UnreportedGap }),
                 self.may_be_missing(place, offset) || self.excuses_unclaimed(is_unnoticed),
                 "{place}: offset {offset} is missing; damaged: {}",
                 self.can_destroy(place, offset)

@@ -206,7 +206,7 @@ impl Oracle {
             let allowed = self.settings(name, since);
             let is_allowed = allowed.iter().any(|settings| settings.durability == found.durability);
             require!(
-                Topics,
+                Topics => Some(Symptom::EntryIsLost(name)),
                 is_allowed,
                 "topic {name}: expected one of {allowed:?}, found {:?}",
                 found.durability
