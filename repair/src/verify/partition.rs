@@ -170,9 +170,14 @@ impl<'a> Partition<'a> {
             // The epochs lag behind retention, whereas a store's manifest records it first.
             let losses =
                 partition.key.as_ref().map_or(&[][..], |key| directory.snapshot.accepted_losses(key));
-            let key = partition.key.as_ref().filter(|_| losses.iter().all(|lost| lost.start.get() >= first));
+            let has_earlier_loss = losses.iter().any(|lost| lost.start.get() < first);
+            let recorded = match &partition.key {
+                Some(key) if !has_earlier_loss => directory.snapshot.recorded_claim(key),
+                _ => None,
+            };
+
             // In place of a damaged manifest, a claim is inferred from the very files that are being checked.
-            let claim = key.and_then(|key| directory.snapshot.recorded_claim(key)).filter(|claim| {
+            let claim = recorded.filter(|claim| {
                 claim.segments.is_some()
                     || !matches!(directory.snapshot.stored.condition, Condition::Lost | Condition::Older)
             });

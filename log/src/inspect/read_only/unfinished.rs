@@ -67,10 +67,13 @@ pub fn pending_writer(
     let order = match unflushed_from(&**segment.raw()) {
         Some(unflushed) => (position >= unflushed).then_some(WriteOrder::Any),
         None => folder_writer(backend, segment, offset),
-    };
+    }?;
 
     // A writer completes all writes before it rolls.
-    order.filter(|_| is_active(backend, &segment.path))
+    if !is_active(backend, &segment.path) {
+        return None;
+    }
+    Some(order)
 }
 
 /// Works like [`pending_writer`] from the locks and checkpoints of the folder, for a writer that does not lock the segment.
