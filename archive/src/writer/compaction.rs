@@ -96,6 +96,17 @@ impl Upload<'_> {
             self.confirm()?;
             retained.append(&mut self.find_lost(local, settings, archived, &doubtful)?);
         }
+
+        // A file that has lost records is no evidence that a compaction has emptied another one of its objects.
+        let files_of = |index: usize| local.divide(archived.segments[index].offsets()).map(|(file, _)| file);
+        let damaged_files = BTreeSet::from_iter(retained.iter().flat_map(|&index| files_of(index)));
+        for &(index, _) in &doubtful {
+            if surveys[&index].contents.size == 0 && files_of(index).any(|file| damaged_files.contains(&file))
+            {
+                retained.insert(index);
+            }
+        }
+
         for &index in surveys.keys() {
             let segment = &mut archived.segments[index];
             segment.retained =

@@ -155,6 +155,25 @@ fn a_lost_segment_that_compaction_has_merged_away_stays() {
 }
 
 #[test]
+fn an_emptied_merged_segment_removes_none_of_its_objects() {
+    let fixture = four_segments();
+    fixture.push();
+    let before = fixture.archived();
+    fixture.change(|store| {
+        add_keys(store, "table", 30..50);
+        roll_and_maintain(store, "table");
+    });
+    assert!(!fixture.segments("table")[1].ends_with("00000000000000000020.log"), "the first two are merged");
+    edit(&fixture.segments("table")[0], Vec::clear);
+    fixture.remove_seal();
+
+    drop(fixture.archive.push(fixture.path("data")));
+
+    let archived = fixture.archived();
+    assert!(archived["table"].range(..80).eq(&before["table"]));
+}
+
+#[test]
 fn compaction_that_empties_segments_or_erases_a_key_is_followed() {
     let fixture = four_segments();
     fixture.push();
