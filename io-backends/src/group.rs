@@ -27,8 +27,12 @@ const IN_FLIGHT_MAX: u64 = 64;
 /// Each operation may hold a descriptor, so they take at most one part in this many of the limit.
 const DESCRIPTOR_PARTS: u64 = 16;
 
-/// Returns the number of operations that [`wait_all`] and [`flush_all`] keep in flight: 64, or fewer under a low `ulimit -n`.
-pub fn group_size() -> usize {
+/// Returns the limit on the operations in flight for a call with `count` of them: 64, or fewer under a low `ulimit -n`.
+pub fn group_size(count: usize) -> usize {
+    // The limit takes a system call.
+    if count <= 1 {
+        return 1;
+    }
     (descriptor_limit().unwrap_or(u64::MAX) / DESCRIPTOR_PARTS).clamp(1, IN_FLIGHT_MAX) as usize
 }
 
@@ -49,7 +53,8 @@ pub fn group_size() -> usize {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub fn wait_all(tickets: impl IntoIterator<Item = Ticket>) -> Vec<Done> {
-    let in_flight_max = group_size();
+    let tickets = tickets.into_iter();
+    let in_flight_max = group_size(tickets.size_hint().1.unwrap_or(usize::MAX));
     let mut in_flight = VecDeque::new();
     let mut results = Vec::new();
 
@@ -70,7 +75,7 @@ pub fn wait_all(tickets: impl IntoIterator<Item = Ticket>) -> Vec<Done> {
 pub fn flush_all(appenders: &[Arc<dyn Appender>]) -> Vec<Result<u64, IoError>> {
     let mut results: Vec<_> = appenders.iter().map(|_| None).collect();
     if appenders.len() > 1 {
-        let size = group_size();
+        let size = group_size(appenders.len());
         for (appenders, results) in appenders.chunks(size).zip(results.chunks_mut(size)) {
             flush_nested(appenders, results);
         }

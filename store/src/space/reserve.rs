@@ -205,11 +205,10 @@ impl Reserve {
     }
 
     /// Restricts the reserve to threads with a [`Permit`], and completes it if there is space.
-    pub(crate) fn start(&self, partitions: usize, may_be_copy: bool) {
+    pub(crate) fn start(&self, partitions: usize) {
         self.spares.lock().serving = true;
         // The blocks of a spare in a container's image are not in the writable layer.
-        if (may_be_copy && !self.seems_allocated()) || self.own_backend().names().copies_on_change(&self.dir)
-        {
+        if !self.seems_allocated() || self.own_backend().names().copies_on_change(&self.dir) {
             self.restore_blocks();
         }
         if let Err(error) = self.resize(partitions) {
@@ -217,7 +216,7 @@ impl Reserve {
         }
     }
 
-    /// Returns whether the first and the last spare have their blocks. A copy lacks those of all spares.
+    /// Returns whether the first and the last spare have their blocks. A copy or a power loss can leave only the files.
     fn seems_allocated(&self) -> bool {
         let spares = self.spares.lock();
         let has_blocks = |&index: &usize| {

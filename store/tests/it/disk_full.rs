@@ -272,6 +272,23 @@ fn a_store_is_drained_after_another_file_has_filled_the_disk() {
 }
 
 #[test]
+fn a_closed_store_restores_the_blocks_that_its_spares_have_lost() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = || builder(real_backend()).open(dir.path()).unwrap().close().unwrap();
+    run();
+    let spare = dir.path().join(".kseg-reserve-0");
+    let blocks = || fs::metadata(&spare).unwrap().blocks();
+    let complete = blocks();
+
+    // A power loss can keep the name without the blocks.
+    fs::File::create(&spare).unwrap();
+    assert!(blocks() < complete);
+    run();
+
+    assert_eq!(blocks(), complete);
+}
+
+#[test]
 fn many_restarts_leave_enough_of_the_reserve_for_a_deletion() {
     for (disk, crashes) in
         some(1, [false, true].into_iter().flat_map(|crashes| Disk::each().map(move |disk| (disk, crashes))))

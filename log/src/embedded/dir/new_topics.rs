@@ -154,10 +154,7 @@ pub(crate) fn list_journalled_topics(dir: &DirInner) -> Result<()> {
 
 /// Syncs `paths` concurrently. The missing ones belong to a topic that is being created or deleted.
 fn sync_all(backend: &dyn Backend, paths: &[(PathBuf, Kind)]) -> Result<(), IoError> {
-    if paths.is_empty() {
-        return Ok(());
-    }
-    for paths in paths.chunks(group_size()) {
+    for paths in paths.chunks(group_size(paths.len())) {
         let started = paths.iter().map(|(path, kind)| backend.names().start_sync(path, *kind));
         for done in wait_all(started) {
             match done.result {

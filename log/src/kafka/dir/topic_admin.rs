@@ -444,7 +444,7 @@ impl DirInner {
         are_absent: bool,
     ) -> Result<()> {
         let _call = self.serve()?;
-        let group_size = if partitions.len() > 1 { group_size() } else { 1 };
+        let group_size = group_size(partitions.len());
         for first in partitions.clone().step_by(group_size) {
             let indexes = (first..partitions.end).take(group_size);
             let group: Vec<_> = indexes.map(|index| TopicPartition::new(topic, index)).collect();

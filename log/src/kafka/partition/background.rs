@@ -128,7 +128,7 @@ impl Inner {
             let is_listed = listed.get(segment.base_offset()).is_some_and(|own| Arc::ptr_eq(own, &segment));
             let (result, delay) = if may_copy && !is_listed {
                 (segment.unlink(), delay)
-            } else if may_copy && kept_open < group_size() {
+            } else if may_copy && kept_open < group_size(usize::MAX) {
                 kept_open += 1;
                 (segment.unlink_keeping_open(), 0)
             } else {

@@ -33,7 +33,7 @@ pub(crate) fn flush_together(logs: &[&Arc<Inner>], include: Include) -> Vec<Resu
     match logs {
         [] => Vec::new(),
         [log] => vec![log.ensure_durable()],
-        _ => logs.chunks(group_size()).flat_map(|logs| flush_group(logs, include)).collect(),
+        _ => logs.chunks(group_size(logs.len())).flat_map(|logs| flush_group(logs, include)).collect(),
     }
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn sync_folders_together(logs: &[&Arc<Inner>]) -> Result<()> {
         return log.track_health(log.sync_dir_changes());
     }
 
-    for logs in logs.chunks(group_size()) {
+    for logs in logs.chunks(group_size(logs.len())) {
         let started: Vec<_> = logs.iter().filter_map(|log| Some((log, log.start_folder_sync()?))).collect();
         let finish =
             |(log, sync): (&&Arc<Inner>, _)| log.track_health(log.fence_on(log.finish_folder_sync(sync)));

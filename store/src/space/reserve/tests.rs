@@ -50,7 +50,7 @@ fn an_incomplete_reserve_refuses_new_records_but_not_queued_ones() {
         let preallocate = Op::Reserve { range: 0..4096, how: kseg_io_backends::Reserve::Blocks };
         file.submit(preallocate).wait().result.unwrap();
         disk.fill_at(0);
-        reserve.start(1, true);
+        reserve.start(1);
 
         let written = file.write(0, Gather::from_vec(vec![1; 4096]), Through::Data).result;
         assert_eq!(written.is_ok(), is_queued, "{spec}: {written:?}");

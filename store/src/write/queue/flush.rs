@@ -57,7 +57,7 @@ impl Queue {
     ///
     /// A commit that cannot start now, or that the committer runs, is left to its usual leader.
     pub(crate) fn lead_together(queues: &[Arc<Queue>]) {
-        for queues in queues.chunks(group_size()) {
+        for queues in queues.chunks(group_size(queues.len())) {
             let mut group = Group::new(Route::Segment(Until::Durable), queues.len());
             for queue in queues {
                 let state = queue.state.lock();
@@ -114,7 +114,7 @@ impl Queue {
     pub(crate) fn close_all<'q>(queues: impl IntoIterator<Item = &'q Arc<Queue>>) -> Vec<Error> {
         // A due commit that has no leader yet may start on the pool, where many of them could use up the descriptors.
         let queues = Vec::from_iter(queues);
-        queues.chunks(group_size()).flat_map(Queue::close_group).collect()
+        queues.chunks(group_size(queues.len())).flat_map(Queue::close_group).collect()
     }
 
     fn close_group(queues: &[&Arc<Queue>]) -> Vec<Error> {

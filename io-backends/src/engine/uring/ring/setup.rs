@@ -132,7 +132,7 @@ mod tests {
         // Zeros query the limits.
         let mut limits = [0; 2];
         match create(8).map(|uring| uring.submitter().register_iowq_max_workers(&mut limits)) {
-            Ok(Ok(())) => assert!(limits[0] as usize > crate::group::group_size(), "{limits:?}"),
+            Ok(Ok(())) => assert!(limits[0] as usize > crate::group::group_size(usize::MAX), "{limits:?}"),
             _ => crate::skip::skip("io_uring", "cannot create a ring or query its workers"),
         }
     }
