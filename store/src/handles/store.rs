@@ -189,8 +189,9 @@ impl Shared {
             self.catalog.commit_queued();
             archive.stop();
         }
-        self.positions.close(&self.catalog);
-        self.catalog.close()
+
+        let closed = [self.positions.close(&self.catalog), self.catalog.close()];
+        Error::combine(closed.into_iter().filter_map(Result::err).collect())
     }
 }
 

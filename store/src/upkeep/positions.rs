@@ -143,7 +143,7 @@ impl Positions {
     }
 
     /// Brings both copies up to date, and rejects later writes of the files.
-    pub(crate) fn close(&self, catalog: &Catalog) {
+    pub(crate) fn close(&self, catalog: &Catalog) -> Result<()> {
         if let Some(topic) = catalog.get(TOPIC) {
             topic.queues().for_each(Queue::commit_queued);
             // This also removes damage that the file has suffered since it was written.
@@ -152,7 +152,7 @@ impl Positions {
         }
 
         self.snapshot.lock().is_closed = true;
-        self.overflow.close();
+        self.overflow.close()
     }
 
     /// Saves the positions that the topic has lost, and updates the snapshot.

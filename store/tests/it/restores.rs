@@ -373,8 +373,7 @@ fn the_next_close_creates_a_missing_copy_of_the_positions() {
     let store = crate::topics::open(faulty.clone());
     fill(&orders(&store), 2);
     faulty.inject(Fault::on(Call::Open).under("/data/kseg-positions.copy").error(Fault::EMFILE));
-    store.close().unwrap();
-    assert_eq!(faulty.fired(), 1);
+    assert_eq!(store.close().unwrap_err().kind(), kseg_store::ErrorKind::ProcessLimit);
     crate::topics::open(closed.clone()).close().unwrap();
 
     let later = Arc::new(closed.after(Loss::Nothing));

@@ -147,14 +147,16 @@ impl Overflow {
     }
 
     /// Waits for a running write and rejects later ones.
-    pub(crate) fn close(&self) {
+    ///
+    /// # Errors
+    /// Fails if a file of positions cannot be created, unless the disk is full.
+    pub(crate) fn close(&self) -> Result<()> {
         // If this fails too, a failed save may take effect. No later save of any position has succeeded.
         let _ = self.update(|_| {});
 
         let mut files = self.files.lock();
-        if !std::mem::replace(&mut files.closed, true) {
-            files.create_missing();
-        }
+        let was_closed = std::mem::replace(&mut files.closed, true);
+        if was_closed { Ok(()) } else { files.create_missing() }
     }
 
     /// Changes the table durably. After an error it is unchanged.
@@ -244,17 +246,19 @@ impl Files {
     }
 
     /// Creates all files of positions in a store that is closing, so that a copy of it replaces any later positions.
-    fn create_missing(&self) {
+    fn create_missing(&self) -> Result<()> {
         if self.existed == [true; 2] {
-            return;
+            return Ok(());
         }
 
+        // After an error, the next close misses the last file and starts again.
         for name in [POSITIONS_SNAPSHOT].into_iter().chain(FILE_NAMES) {
-            // A full disk must not fail the close. The next one misses the last file, and starts again.
-            if self.backend.open(&self.dir.join(name), OpenHow::Create).is_err() {
-                return;
+            match self.backend.open(&self.dir.join(name), OpenHow::Create).map_err(Error::storage) {
+                Err(error) if error.is_disk_full() => break,
+                opened => drop(opened?),
             }
         }
+        Ok(())
     }
 
     fn path(&self, sequence: u64) -> PathBuf {
