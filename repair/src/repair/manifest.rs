@@ -74,10 +74,6 @@ pub(super) fn plan_directory(
         draft.actions.push(Action::SetAsideLeftOver(left_over));
     }
 
-    if snapshot.manifest_damage().is_some() {
-        draft.note(StepKind::Rebuild, &root.join(MANIFEST), "rebuild from the checkpoints");
-        draft.actions.push(Action::UpdateManifest(root.clone(), Vec::new()));
-    }
     if snapshot.stored.manifest.is_store
         && matches!(SavedConfig::read(backend, &root), Err(Error::Topics { .. }))
     {
@@ -85,6 +81,12 @@ pub(super) fn plan_directory(
         draft.replace(root.join(CONFIG), STORE_DEFAULTS.into(), message);
     }
     let topics = plan_topics(backend, snapshot, &mut draft)?;
+
+    // After an interruption, a rebuilt manifest would no longer show that entries of topics are lost.
+    if snapshot.manifest_damage().is_some() {
+        draft.note(StepKind::Rebuild, &root.join(MANIFEST), "rebuild from the checkpoints");
+        draft.actions.push(Action::UpdateManifest(root.clone(), Vec::new()));
+    }
     plan_folders(backend, snapshot, &topics, scope, draft)
 }
 

@@ -1,8 +1,8 @@
 //! Topics whose creation only the journal has.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Overlay, PowerLoss};
 use kseg_log::LogDirOptions;
@@ -184,6 +184,49 @@ fn a_repair_gives_an_id_to_a_new_topic_that_has_lost_its_entry() {
     transaction.append(&partition, Record::new("value")).unwrap();
     transaction.commit().unwrap().wait().unwrap();
     assert_eq!(offsets(&partition), [0, 1]);
+}
+
+#[test]
+fn an_interrupted_repair_still_reports_the_lost_settings() {
+    let (disk, _store) = with_new_topics();
+    let damaged = disk.after(Loss::Nothing);
+    for name in ["kseg-journal.0", "kseg-journal.1", "kseg-manifest"] {
+        assert!(damaged.names().remove(&Path::new("/data").join(name)).unwrap());
+    }
+
+    let disk = Arc::new(damaged);
+    let states = Arc::new(Mutex::new(Vec::new()));
+    let (watched, seen) = (disk.clone(), states.clone());
+    let faulty = Faulty::with_rule(disk, move |call, _, _| {
+        if matches!(call, Call::Replace | Call::Rename) {
+            seen.lock().unwrap().push(watched.after(Loss::Nothing));
+        }
+        None
+    });
+    drop(builder(Arc::new(faulty)).self_repair(true).open("/data").unwrap());
+
+    let states = std::mem::take(&mut *states.lock().unwrap());
+    assert!(states.len() > 1);
+    for (index, killed) in states.into_iter().enumerate() {
+        let store = builder(Arc::new(killed)).self_repair(true).open("/data").unwrap();
+        assert_eq!(store.recovery().lost_settings, ["empty", "new"], "kill {index}");
+    }
+}
+
+#[test]
+fn a_topic_id_that_did_not_fit_on_the_disk_is_written_later() {
+    let (disk, _store) = with_new_topics();
+    let disk = Arc::new(disk.after(Loss::Nothing));
+    let id_file = Path::new("/data/empty-0/partition.metadata");
+    disk.names().write(id_file, b"", true).unwrap();
+
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    faulty.inject(Fault::on(Call::WriteFile).under(id_file).always().error(Fault::ENOSPC));
+    builder(faulty.clone()).open("/data").unwrap().close().unwrap();
+    assert!(faulty.fired() > 0);
+
+    assert_whole(&open(&disk), Loss::Nothing);
+    assert_eq!(offsets(&first(&open(&disk), "empty", TopicConfig::new())), [0; 0]);
 }
 
 #[test]

@@ -18,7 +18,7 @@ use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::internal::group_size;
-use kseg_io_backends::{Backend, Entry, IoError, Kind, OpenHow, Verdict, wait_all};
+use kseg_io_backends::{Backend, Entry, IoError, Kind, Namespace, OpenHow, Verdict, wait_all};
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use super::manifest::claim_topics;
@@ -99,16 +99,24 @@ pub(crate) fn make_new_folders(dir: &DirInner, partitions: &[&TopicPartition], i
         names.create_dir_all(&folder)?;
         dir.shared.folder_names.note_unsynced();
 
-        names.write(
-            &folder.join(PartitionMetadata::FILE_NAME),
-            &PartitionMetadata::new(id).to_bytes(),
-            false,
-        )?;
+        write_id_in_place(names, &folder, id, false)?;
         // A copy of the store must replace the epochs of any other moment.
         names.write(&folder.join(LEADER_EPOCHS), &[], false)?;
         dir.store.new_folders.lock().insert(partition.clone());
     }
     Ok(true)
+}
+
+/// Writes the `partition.metadata` of a topic that only the journal has.
+///
+/// A failed write leaves no torn file, which would be damage once the topic is listed. The open of the log restores a missing one.
+fn write_id_in_place(names: &dyn Namespace, folder: &Path, id: Uuid, sync: bool) -> Result<(), IoError> {
+    let path = folder.join(PartitionMetadata::FILE_NAME);
+    let written = names.write(&path, &PartitionMetadata::new(id).to_bytes(), sync);
+    if written.is_err() {
+        drop(names.remove(&path));
+    }
+    written
 }
 
 /// Returns the entries of a folder that [`make_new_folders`] has created, for the first open of its log.
@@ -205,11 +213,7 @@ fn restore_folder(backend: &dyn Backend, folder: &Path, id: Uuid, has_records: b
 
     // After a failed sync, only the page cache may have the id.
     if read_topic_id(backend, folder)?.is_none_or(|found| found == id) {
-        names.write(
-            &folder.join(PartitionMetadata::FILE_NAME),
-            &PartitionMetadata::new(id).to_bytes(),
-            true,
-        )?;
+        write_id_in_place(names, folder, id, true)?;
     }
     backend.open(&folder.join(LEADER_EPOCHS), OpenHow::Create)?;
 
