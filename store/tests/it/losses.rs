@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use kseg_format::{Batches, crc32c_append};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
@@ -236,6 +237,61 @@ fn a_lost_journal_is_reported_until_it_is_accepted() {
         let store = reopen(&disk);
         assert_eq!(offsets(&store), [0, 1, 2]);
         append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
+    });
+}
+
+#[test]
+fn a_journal_that_is_removed_during_its_replay_is_reported_as_lost() {
+    let disk = killed();
+    let mut refusals = 0;
+    for nth in 0.. {
+        let disk = Arc::new(disk.after(Loss::Nothing));
+        let (damaged, opens) = (disk.clone(), Arc::new(AtomicU64::new(0)));
+        let counted = opens.clone();
+        let faulty = Faulty::with_rule(disk, move |call, path, _| {
+            if call == Call::Open && path.ends_with("kseg-journal.0") && counted.fetch_add(1, Relaxed) == nth
+            {
+                damaged.names().remove(path).unwrap();
+            }
+            None
+        });
+
+        if let Err(error) = builder(Arc::new(faulty)).open("/data") {
+            assert_eq!(error.kind(), ErrorKind::Corrupt, "open {nth}: {error}");
+            refusals += 1;
+        }
+        if opens.load(Relaxed) <= nth {
+            break;
+        }
+    }
+    assert!(refusals > 0);
+}
+
+#[test]
+fn a_lost_segment_that_the_manifest_lacks_is_not_taken_for_compacted() {
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let (store, partition) = open(disk.clone(), small_segments().compacted(true));
+        let append =
+            |key: u8| partition.append(Record::new(vec![0; 600_000]).key([key])).unwrap().wait().unwrap();
+        append(0);
+        store.flush_to_segments().unwrap();
+        let earlier = read(&disk, MANIFEST);
+        assert_eq!([append(1), append(2)], [1, 2]);
+
+        let disk = Arc::new(disk.after(Loss::Nothing));
+        disk.names().write(MANIFEST.as_ref(), &earlier, true).unwrap();
+        assert!(disk.names().remove("/data/t-0/00000000000000000001.log".as_ref()).unwrap());
+
+        let error = reopen(&disk).topic("t").unwrap_err().to_string();
+        assert!(error.contains("offsets 1 to 1 are lost"), "{error}");
+
+        let store = builder(disk).self_repair(true).open("/data").unwrap();
+        assert_eq!(offsets(&store), [0, 2]);
+        assert_eq!(
+            Vec::from_iter(store.losses().into_iter().map(|loss| (loss.offsets.start, loss.offsets.end))),
+            [(1, 2)]
+        );
     });
 }
 

@@ -344,7 +344,13 @@ pub(crate) fn replay_journal(dir: &mut DirInner, repair: Option<ReplayRepair<'_>
         None => (OnDamage::Refuse, selected),
     };
 
-    let Losses { warnings, .. } = dir.apply_journal(on_damage, mode)?;
+    let Losses { warnings, .. } = match dir.apply_journal(on_damage, mode) {
+        // Another program may have removed the journal during the replay.
+        Err(Error::Io(error)) if error.verdict() == Verdict::Absent => {
+            return Err(dir.journal_loss()?.map_or(Error::Io(error), Error::from));
+        }
+        applied => applied?,
+    };
     for warning in &warnings {
         dir.warn(warning.clone());
     }

@@ -235,7 +235,8 @@ fn of_folder(
     };
 
     let mut losses = Vec::new();
-    for segment in claim.segments.clone().unwrap_or_else(|| infer_segments(&layout, claim)) {
+    let claimed = claim.segments.clone().unwrap_or_else(|| infer_segments(&layout, claim));
+    for segment in claimed.into_iter().chain(unclaimed_orphans(&layout, claim)) {
         losses.extend(of_segment(backend, folder, &layout, &segment)?);
     }
     losses.extend(of_empty_end(&layout, claim));
@@ -323,6 +324,19 @@ fn infer_segments(layout: &Layout, claim: &PartitionClaim) -> Vec<SegmentClaim> 
         }
     }
     segments
+}
+
+/// Returns the sealed segments after `claim` of which only indexes remain. Their gap would pass for the work of a compaction.
+fn unclaimed_orphans(layout: &Layout, claim: &PartitionClaim) -> Vec<SegmentClaim> {
+    let orphans = claim.segments.iter().flat_map(|_| layout.orphans.range(claim.offsets.end..));
+    let sealed = orphans.filter_map(|&base| {
+        let next = layout.segments.iter().find(|file| file.base > base)?;
+        Some(SegmentClaim { offsets: base..next.base, size: u64::MAX })
+    });
+
+    let mut sealed = Vec::from_iter(sealed);
+    sealed.dedup_by_key(|segment| segment.offsets.end);
+    sealed
 }
 
 /// Returns the offsets of `claim` that no file holds. Other files may have them, as in a folder from a backup.
