@@ -174,16 +174,19 @@ fn options(backend: &Arc<dyn Backend>) -> Repair {
 fn plan_deleted(dir: RepairDir<'_>, backend: &dyn Backend, partition: &TopicPartition) -> Result<Draft> {
     let folder = dir.path.join(partition.to_string());
     let claim = dir.manifest.read(|manifest| manifest.partitions.get(partition).cloned());
+    let is_gapless = claim.as_ref().is_some_and(|claim| claim.segments.is_some());
     let claimed = claim.unwrap_or_default().offsets;
     let start = claimed.start.max(deleted_before(backend, &folder)?);
 
     let files = Files::list(backend, &folder)?;
     let bases = files.offsets(FileKind::Log);
     let mut draft = Draft::default();
-    // If all claimed records are deleted, a gap across their end means that the last base offset was raised.
+    // If all claimed records are deleted, a gap among them means that the last base offset was raised. In a log that may
+    // have had gaps, only one across their end does.
     let is_compacted = dir.config().partition(partition).effective().cleanup_policy.compact;
     let are_all_deleted = claimed.end == start || (claimed.end < start && !is_compacted);
-    let is_loss = |gap: Range<Offset>| are_all_deleted && gap.start < start && gap.end > start;
+    let is_loss =
+        |gap: Range<Offset>| are_all_deleted && gap.start < start && (gap.end > start || is_gapless);
 
     for (index, &base) in bases.iter().enumerate().filter(|(_, base)| **base < start && !files.has_swap) {
         let plan = SegmentPlan::new(&files, base, bases.get(index + 1).copied(), claimed.end, &is_loss)?;

@@ -163,7 +163,7 @@ fn a_raised_base_offset_does_not_bring_a_deleted_record_back() {
 
     for (state, base) in [("closed", &closed), ("crashed", &crashed)] {
         for (offset, self_repair) in
-            [41_u64, 1 << 25, 1 << 40].into_iter().flat_map(|at| [(at, false), (at, true)])
+            [40_u64, 41, 1 << 25, 1 << 40].into_iter().flat_map(|at| [(at, false), (at, true)])
         {
             let case = format!("{state}, base offset {offset}, self_repair {self_repair}");
             let disk = killed(base);
@@ -173,6 +173,28 @@ fn a_raised_base_offset_does_not_bring_a_deleted_record_back() {
             let jobs = first(&store, "jobs");
             assert_eq!((append(&jobs, 1), offsets(&jobs)), (40, vec![40]), "{case}");
         }
+    }
+}
+
+#[test]
+fn a_deleted_batch_that_is_raised_by_one_brings_no_record_back() {
+    for batches in [1, 2] {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(&disk);
+        let jobs = first(&store, "jobs");
+        for _ in 0..batches {
+            jobs.append_all(["a", "b", "c"].map(Record::new)).unwrap().wait().unwrap();
+            store.flush_to_segments().unwrap();
+        }
+        let end = jobs.end_offset();
+        jobs.delete_before(end).unwrap();
+        store.close().unwrap();
+        edit(&*disk, FIRST_SEGMENT, batches - 1, |bytes| bytes[7] += 1);
+
+        let store = open(&disk);
+
+        let jobs = first(&store, "jobs");
+        assert_eq!((append(&jobs, 1), offsets(&jobs)), (end, vec![end]), "{batches} batches");
     }
 }
 

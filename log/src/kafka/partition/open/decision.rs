@@ -22,8 +22,8 @@
 //! | `Truncate(InterruptedWrite)` | Any other damage, also if one flipped bit would explain it as well as a lost sector. |
 //!
 //! - `GapBeforeLastBatch` applies if the batch ends above the recovery point. It must
-//!   also start above the log start, unless the log's own state claims its segments. A compacted log without a record of its
-//!   contents is exempt. In a standalone log without a claim, the batch must end at the recovery point without the gap. Otherwise the
+//!   also start above the log start, unless the log's own state or the manifest shows that it has no gaps. A compacted log without
+//!   such a record is exempt. In a standalone log without a claim, the batch must end at the recovery point without the gap. Otherwise the
 //!   gap is reported as lost offsets.
 //! - `UnwrittenTail` applies below the recovery point only in a store, whose manifest reports the loss.
 //! - A lost write cannot explain the damage if no sector of the batch ends in zeros, or if its checksum is still right.
@@ -217,15 +217,15 @@ pub(super) struct GapFacts {
     pub(super) log_start: Offset,
     pub(super) recovery_point: Offset,
     pub(super) is_compacted: bool,
-    /// Whether the log's own state shows that it has written every offset, also the deleted ones.
-    pub(super) has_own_claim: bool,
+    /// Whether the log's own state or the manifest shows that it has written every offset, also the deleted ones.
+    pub(super) is_gapless: bool,
     /// Whether the log has no replicas, or had none when it was last written.
     pub(super) is_checked: bool,
 }
 
 /// Returns the reason to refuse the log if the gap shows that the base offset of its last batch has changed.
 pub(super) fn judge_gap(facts: &GapFacts) -> Option<RefuseReason> {
-    let is_deleted = facts.last_batch.start <= facts.log_start && !facts.has_own_claim;
+    let is_deleted = facts.last_batch.start <= facts.log_start && !facts.is_gapless;
     let is_explained = facts.is_compacted || is_deleted || facts.last_batch.end <= facts.recovery_point;
 
     (facts.is_checked && !is_explained).then_some(RefuseReason::GapBeforeLastBatch)

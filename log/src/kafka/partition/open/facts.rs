@@ -114,7 +114,7 @@ impl Loading<'_> {
             log_start: self.log_start,
             recovery_point: self.recovery_point,
             is_compacted: log.config().cleanup_policy.compact && !is_claimed,
-            has_own_claim,
+            is_gapless: is_claimed,
             is_checked: log.mode.is_only_copy() || log.recorder.has_own_evidence(),
         };
 

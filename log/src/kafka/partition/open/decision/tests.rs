@@ -177,10 +177,10 @@ fn only_an_unexplained_gap_in_a_checked_log_is_refused() {
         log_start: Offset::ZERO,
         recovery_point: OFFSET,
         is_compacted: false,
-        has_own_claim: false,
+        is_gapless: false,
         is_checked: true,
     };
-    let claimed = GapFacts { log_start: OFFSET, has_own_claim: true, ..gap() };
+    let claimed = GapFacts { log_start: OFFSET, is_gapless: true, ..gap() };
 
     for (facts, expected) in [
         (gap(), Some(GapBeforeLastBatch)),
