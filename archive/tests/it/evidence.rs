@@ -160,15 +160,15 @@ fn an_emptied_merged_segment_removes_none_of_its_objects() {
     fixture.push();
     let before = fixture.archived();
     fixture.change(|store| {
-        add_keys(store, "table", 30..50);
         roll_and_maintain(store, "table");
+        add_keys(store, "table", 30..50);
     });
-    assert!(!fixture.segments("table")[1].ends_with("00000000000000000020.log"), "the first two are merged");
+    assert_eq!(fixture.segments("table").len(), 2);
     edit(&fixture.segments("table")[0], Vec::clear);
-    fixture.remove_seal();
 
-    drop(fixture.archive.push(fixture.path("data")));
+    let report = fixture.archive.pusher(fixture.path("data")).unwrap().push_intact(|_| {}).unwrap();
 
+    assert_has(report.warnings, "table-0: the directory has lost records within offsets 0 to");
     let archived = fixture.archived();
     assert!(archived["table"].range(..80).eq(&before["table"]));
 }
