@@ -125,3 +125,37 @@ fn a_short_run_of_a_log_takes_30_calls_of_the_backend() {
         assert_eq!((cost.get(Calls), cost.get(Syncs)), (30, 2));
     });
 }
+
+#[test]
+fn an_empty_or_drained_partition_needs_no_further_sync() {
+    for (partitions, is_drained) in [(1, false), (1, true), (20, false), (20, true)] {
+        simulation::run(0, move || {
+            let disk = Arc::new(Metered::new(Arc::new(PowerLoss::new())));
+            let store = open(&disk);
+            let topic = store.topic_with("t", TopicConfig::new().partitions(partitions)).unwrap();
+            if is_drained {
+                append(&store, "t", 0);
+                topic.partition(0).unwrap().delete_before(1).unwrap();
+                store.run_maintenance().unwrap();
+            }
+            store.close().unwrap();
+
+            let read = Cost::measure(&disk, || {
+                let store = open(&disk);
+                for partition in store.topic("t").unwrap().partitions() {
+                    assert_eq!(partition.read_all().unwrap().count(), 0);
+                }
+                store.close().unwrap();
+            });
+            let appended = Cost::measure(&disk, || {
+                let store = open(&disk);
+                append(&store, "t", 0);
+                store.close().unwrap();
+            });
+
+            let syncs = [read.get(Syncs), appended.get(Syncs)];
+            // One of the three is the time index, which is written without a sync.
+            assert_eq!(syncs, [0, 3], "{partitions} partitions, drained: {is_drained}");
+        });
+    }
+}

@@ -1,5 +1,6 @@
 //! The syncs that flushing a partition or a store takes, and the files that it leaves.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -21,11 +22,17 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Returns a reopened store with 70 buffered partitions. Their folders count as unsynced.
+    /// Returns a reopened store with 70 buffered partitions. It has created their segments, so their folders are unsynced.
     fn with_many_partitions() -> (Fixture, Vec<Partition>) {
         let mut fixture = Fixture::new();
         fixture.topic("t", 70, Durability::Buffered);
         fixture.store.close().unwrap();
+
+        let names = fixture.disk.names();
+        for folder in (0..70).map(|index| Path::new(ROOT).join(format!("t-{index}"))) {
+            assert!(names.remove(&folder.join("00000000000000000000.log")).unwrap());
+            names.sync_dir(&folder).unwrap();
+        }
 
         fixture.store = builder(fixture.metered.clone()).open(ROOT).unwrap();
         let partitions = fixture.store.topic("t").unwrap().partitions();

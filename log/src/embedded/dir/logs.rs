@@ -33,6 +33,8 @@ pub(crate) fn open_claimed(
     let folder = dir.folder(partition);
     let backend = &*dir.options.backend;
     let was_closed = dir.clean && dir.store.was_current;
+    let has_segment_list = claim.is_some_and(|claim| claim.segments.is_some());
+    mode.has_closed_folder = was_closed && has_segment_list && !dir.store.compared.lock().contains(partition);
     if was_closed {
         dir.set_aside_left_over(partition, claim, &options, &mut listed)?;
     }

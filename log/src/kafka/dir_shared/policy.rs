@@ -29,6 +29,8 @@ pub(crate) struct RecoveryMode {
     pub(crate) on_gap: OnGap,
     /// The offset from which the indexes of sealed segments may lack a sync, if that is below the recovery point.
     pub(crate) indexed_end: Option<Offset>,
+    /// Whether a store's close has synced the folder, and no log has been opened in it since.
+    pub(crate) has_closed_folder: bool,
     /// Set if recovery passes damage on a full disk, and resolves overlapping segments.
     pub(crate) repairer: Option<&'static dyn Repairer>,
 }
@@ -41,6 +43,7 @@ impl RecoveryMode {
         sync_before_roll: true,
         on_gap: OnGap::Wait,
         indexed_end: None,
+        has_closed_folder: false,
         repairer: None,
     };
 }

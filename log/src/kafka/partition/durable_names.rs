@@ -21,9 +21,17 @@ impl Inner {
         self.dir_changes.fetch_add(1, Ordering::Release);
     }
 
-    /// Notes that the log is as its last clean shutdown left it. An empty active segment may be new, unless the state file names it.
-    pub(super) fn note_intact(&self, has_durable_names: bool) {
-        if self.recorder.is_standalone() || self.segments().active().is_some_and(|active| active.size() > 0) {
+    /// Notes that the log is as its last clean shutdown left it.
+    ///
+    /// An empty active segment may be new, unless the state file names it or the open has found it in a closed folder.
+    pub(super) fn note_intact(&self, has_durable_names: bool, has_closed_folder: bool) {
+        let has_old_segments = has_closed_folder && self.dir_changes.load(Ordering::Acquire) == 1;
+        let has_batches = self.segments().active().is_some_and(|active| active.size() > 0);
+
+        if has_old_segments && !has_batches {
+            self.snapshot_syncs.note_closed(self.log_end());
+        }
+        if self.recorder.is_standalone() || has_old_segments || has_batches {
             // Relaxed: no other thread has the log yet.
             self.intact_end.store(self.log_end().get(), Ordering::Relaxed);
             self.dir_changes_synced.fetch_max(has_durable_names.into(), Ordering::Relaxed);

@@ -52,6 +52,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kseg_format::checkpoint::EpochEntry;
 use kseg_format::checkpoint::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::checkpoint::parse_epochs;
 use kseg_format::{Offset, TopicPartition};
@@ -358,7 +359,7 @@ impl Log {
                     .is_some_and(|stored| stored.complete_from.is_some() && stored.closed_at.is_some())
                 || (mode.role.is_only_copy() && hooks::is_claimed_gapless(&inner));
             if owner == Owner::DataDir || was_own_close {
-                inner.note_intact(was_own_close);
+                inner.note_intact(was_own_close, mode.has_closed_folder);
             }
         }
         report.log_events(dir);
@@ -1051,9 +1052,9 @@ impl Loading<'_> {
     fn fit_epochs(&self, writer: &mut Writer, deferred: &mut Deferred, log_end: Offset) {
         let log = self.log;
         // Removing the first epoch of an empty log and adding it again would take four syncs.
-        let keeps_epoch = log_end == Offset::ZERO
+        let keeps_epoch = log_end == self.log_start
             && log.mode.is_only_copy()
-            && log.epochs.read().latest() == Some(FIRST_EPOCH);
+            && log.epochs.read().latest() == Some(EpochEntry { start_offset: log_end, ..FIRST_EPOCH });
         if !keeps_epoch {
             log.truncate_epochs(writer, deferred, log_end);
         }

@@ -25,6 +25,11 @@ impl SnapshotSyncs {
         snapshots.insert(offset, Arc::new(AtomicBool::new(is_synced)));
     }
 
+    /// Notes that the last shutdown has synced any snapshot at `offset`, unless the open has written it again.
+    pub(super) fn note_closed(&self, offset: Offset) {
+        self.0.lock().entry(offset).or_insert_with(|| Arc::new(AtomicBool::new(true)));
+    }
+
     /// Notes that a failed write may have changed the snapshot at `offset`.
     pub(super) fn forget(&self, offset: Offset) {
         self.0.lock().remove(&offset);
