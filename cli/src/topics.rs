@@ -12,6 +12,7 @@ use kseg_io_backends::StdBackend;
 use kseg_log::config::{ConfigOrigin, ConfigResolver, ConfigSources, ResolvedConfig};
 use kseg_log::directory::{Topic, TopicSurvey};
 use kseg_log::internal::inspect::DirSnapshot;
+use kseg_log::read::ReadError;
 use kseg_log::{LogConfig, LogDir, LogDirOptions};
 use kseg_store::TopicConfig;
 use serde_json::json;
@@ -20,10 +21,9 @@ use crate::config::{KnownSources, SourceArgs, key_values};
 use crate::data_dir::{self, Access};
 use crate::error::{Error, Result};
 use crate::json::write_line;
-use crate::losses;
 use crate::stderr::errln;
 use crate::target::Target;
-use crate::ui;
+use crate::{losses, read, ui};
 
 /// Creates, lists, describes, alters, deletes and restores the topics of a data directory.
 ///
@@ -222,9 +222,7 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
 /// Returns whether a partition of `topic` has offloaded segments. Opening the directory reports an invalid path.
 fn is_offloaded(dir: &Path, topic: &str) -> bool {
     let Ok(Target::DataDir { partitions, .. }) = Target::resolve(dir) else { return false };
-    partitions
-        .iter()
-        .any(|partition| partition.topic() == topic && crate::read::is_offloaded(&partition.path))
+    partitions.iter().any(|partition| partition.topic() == topic && read::is_offloaded(&partition.path))
 }
 
 /// Refuses `action` in a broker's directory unless `--write` was given.
@@ -274,6 +272,21 @@ fn survey(dir: &Path, sources: &ConfigSources) -> Result<(TopicSurvey, ConfigRes
     Ok((found, resolver, known))
 }
 
+/// Fails if a crash has left a `selected` topic only in the journal, so that the survey has not `found` it.
+fn check_replayed(dir: &Path, found: &TopicSurvey, selected: impl Fn(&str) -> bool) -> Result<()> {
+    let disk = StdBackend::new();
+    for partition in DirSnapshot::load(&disk, dir)?.awaited_folders(&disk) {
+        if selected(&partition.topic)
+            && !found.topics.contains_key(&partition.topic)
+            && let Err(error @ ReadError::ReplayNeeded { .. }) =
+                read::inspect(&dir.join(partition.to_string()))
+        {
+            return Err(error.into());
+        }
+    }
+    Ok(())
+}
+
 fn list(dir: &Path, sources: &ConfigSources, json: bool) -> Result<bool> {
     let (found, ..) = survey(dir, sources)?;
     let mut out = Vec::new();
@@ -287,6 +300,7 @@ fn list(dir: &Path, sources: &ConfigSources, json: bool) -> Result<bool> {
     }
     print(&out)?;
     let is_whole = losses::report(&Target::resolve(dir)?, &[])?;
+    check_replayed(dir, &found, |_| true)?;
     Ok(is_whole && found.failed.is_empty())
 }
 
@@ -295,6 +309,7 @@ fn describe(dir: &Path, sources: &ConfigSources, topic: Option<&str>, all: bool,
     if let Some(wanted) = topic
         && !found.topics.contains_key(wanted)
     {
+        check_replayed(dir, &found, |name| name == wanted)?;
         return Err(Error::invalid(dir, format!("topic {wanted} does not exist")));
     }
     let asked = |name: &str| topic.is_none_or(|wanted| name == wanted);
@@ -324,6 +339,7 @@ fn describe(dir: &Path, sources: &ConfigSources, topic: Option<&str>, all: bool,
     }
     print(&out)?;
     let is_whole = losses::report(&Target::resolve(dir)?, topic.map(str::to_owned).as_slice())?;
+    check_replayed(dir, &found, asked)?;
     Ok(is_whole && !found.failed.iter().any(|(partition, _)| asked(&partition.topic)))
 }
 

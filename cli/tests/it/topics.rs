@@ -1,7 +1,7 @@
 //! Topics of a standalone data directory.
 
 use kseg_log::internal::own_files::deletion_marker;
-use kseg_store::{Store, TopicConfig};
+use kseg_store::{Record, Store, TopicConfig};
 
 use crate::fixture::Fixture;
 use crate::run::{all, bad, folder, good, kseg_in};
@@ -209,4 +209,31 @@ fn topics_are_listed_while_a_store_changes_them() {
             }
         }
     });
+}
+
+#[test]
+fn a_topic_that_only_the_journal_has_is_not_called_absent() {
+    let dir = folder();
+    let [data, crashed] = ["data", "crashed"].map(|name| dir.path().join(name));
+    let store = Store::open(&data).unwrap();
+    store.topic("old").unwrap();
+    store.close().unwrap();
+
+    let store = Store::open(&data).unwrap();
+    let append = |topic| store.topic(topic).unwrap().append(Record::new("value")).unwrap().wait().unwrap();
+    append("old");
+    let manifest = std::fs::read(data.join("kseg-manifest")).unwrap();
+    append("new");
+
+    // A power loss takes the folder and the last frames of the manifest.
+    assert!(std::process::Command::new("cp").arg("-a").args([&data, &crashed]).status().unwrap().success());
+    std::fs::write(crashed.join("kseg-manifest"), manifest).unwrap();
+    std::fs::remove_dir_all(crashed.join("new-0")).unwrap();
+
+    for args in [&["list", "crashed"][..], &["describe", "crashed"], &["describe", "crashed", "new"]] {
+        let output = kseg_in(dir.path(), &[&["topics"], args].concat(), b"");
+        let errors = text(output.stderr);
+        assert!(!output.status.success() && errors.contains("only in the journal"), "{args:?}: {errors}");
+    }
+    assert!(kseg_in(dir.path(), &["topics", "describe", "crashed", "old"], b"").status.success());
 }
