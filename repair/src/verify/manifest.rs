@@ -2,11 +2,13 @@
 
 use std::path::Path;
 
+use kseg_format::metadata_files::MetaProperties;
 use kseg_io_backends::Backend;
+use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::internal::files::SavedConfig;
 use kseg_log::internal::inspect::journal::locate;
 use kseg_log::internal::inspect::{DirSnapshot, Loss, LossKind};
-use kseg_log::internal::own_files::MANIFEST;
+use kseg_log::internal::own_files::{CONFIG, MANIFEST, STORE_ID, TOPICS};
 use kseg_log::{Error, Result};
 
 use super::problem::Problem;
@@ -29,7 +31,12 @@ pub(super) fn directory(backend: &dyn Backend, snapshot: &DirSnapshot, report: &
     {
         report.add(Finding::new(Problem::Content, &path, what));
     }
-    add(or_report(snapshot.topic_losses(backend), root, report), report);
+    let lost_topics = or_report(snapshot.topic_losses(backend), root, report);
+    if lost_topics.is_empty() && or_report(lacks_topics_file(backend, snapshot), root, report) {
+        let message = "the file is missing, so the store does not open";
+        report.add(Finding::new(Problem::Content, &root.join(TOPICS), message));
+    }
+    add(lost_topics, report);
 
     for partition in snapshot.stored.manifest.partitions.keys() {
         let folder = root.join(partition.to_string());
@@ -37,6 +44,17 @@ pub(super) fn directory(backend: &dyn Backend, snapshot: &DirSnapshot, report: &
             add(or_report(snapshot.partition_losses(backend, partition), &folder, report), report);
         }
     }
+}
+
+/// Returns whether the directory is a store whose folders pass for those of a broker, because no file lists their topics.
+fn lacks_topics_file(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<bool> {
+    let entries = snapshot.entries()?;
+    let has = |name: &str| entries.iter().any(|entry| entry.name == name);
+    if has(TOPICS) || has(MetaProperties::FILE_NAME) || !has(CONFIG) || !has(STORE_ID) {
+        return Ok(false);
+    }
+
+    Ok(ConfigResolver::read(backend, snapshot.root(), &ConfigSources::default())?.is_broker_dir())
 }
 
 /// Adds the losses of the partition in `folder` to its `report`.

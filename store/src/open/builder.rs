@@ -543,7 +543,7 @@ fn inspect(backend: &dyn Backend, path: &Path, may_create: bool, found: &mut Fin
                     && !has(path, "meta.properties")
                 {
                     found.lacks_topics_file = true;
-                    return refuse("kseg-topics.json is missing; restore it, or use Store::open_read_only");
+                    return refuse("kseg-topics.json is missing; restore it, or run `kseg repair`");
                 }
                 return refuse("the directory belongs to a Kafka broker; use Store::open_read_only");
             }

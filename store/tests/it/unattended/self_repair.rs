@@ -337,6 +337,8 @@ fn a_missing_list_of_topics_starts_a_repair_without_a_manifest() {
     for path in ["/data/kseg-topics.json", "/data/kseg-manifest"] {
         disk.names().remove(path.as_ref()).unwrap();
     }
+    let findings = kseg_repair::Verifier::new(&*disk).directory(ROOT.as_ref()).unwrap().findings;
+    assert!(findings.iter().any(|finding| finding.path.ends_with("kseg-topics.json")), "{findings:?}");
 
     let store = open_repairing(&disk);
     let report = store.recovery().to_string();
