@@ -30,6 +30,7 @@ mod losses;
 mod machine;
 mod many_topics;
 mod mapped;
+mod needed_syncs;
 mod new_topics;
 mod own_process;
 mod positions;
