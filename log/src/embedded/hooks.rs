@@ -280,6 +280,13 @@ pub(crate) fn around_flushing_logs<T>(log: &Inner, flush: impl FnOnce() -> T) ->
     }
 }
 
+/// Writes the claim of a flush of `log` before its records are acknowledged, also next to a flush of other logs.
+pub(crate) fn after_flushing_log(log: &Inner) {
+    if let Some(dir) = &log.shared {
+        dir.store.manifest.write_now();
+    }
+}
+
 /// Writes the records and the deletion that only the journal has to the log's files.
 pub(crate) fn before_close(log: &Arc<Inner>) -> Result<()> {
     let deletion = log.journalled_deletion();

@@ -284,6 +284,11 @@ impl ManifestWriter {
         result
     }
 
+    /// Writes the changes that another thread's [`record_together`](Self::record_together) is holding back.
+    pub(crate) fn write_now(&self) {
+        self.write_held(&mut self.state.lock());
+    }
+
     fn write_held(&self, state: &mut State) {
         if state.held.is_empty() || state.is_closed {
             return;

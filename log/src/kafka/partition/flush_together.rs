@@ -32,7 +32,11 @@ pub(crate) enum Include {
 pub(crate) fn flush_together(logs: &[&Arc<Inner>], include: Include) -> Vec<Result<()>> {
     match logs {
         [] => Vec::new(),
-        [log] => vec![log.ensure_durable()],
+        [log] => {
+            let flushed = log.ensure_durable();
+            hooks::after_flushing_log(log);
+            vec![flushed]
+        }
         _ => logs.chunks(group_size(logs.len())).flat_map(|logs| flush_group(logs, include)).collect(),
     }
 }
