@@ -26,6 +26,8 @@ use crate::sync::Mutex;
 pub(crate) struct DirStore {
     /// Whether the manifest of a store was missing, invalid or too old.
     had_damaged_manifest: bool,
+    /// Whether a full disk had made the last writer give up its claims.
+    had_cleared_manifest: bool,
     /// Whether a store's list of topics failed its checksum.
     had_altered_topics: bool,
     /// Whether all claims in the stored manifest still applied.

@@ -1,8 +1,8 @@
 //! A store notices lost files, and raises no alarm after other writers. The archive's tests sweep over all files.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 
 use kseg_format::{Batches, crc32c_append};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
@@ -10,7 +10,7 @@ use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::internal::store::open_for_tool;
 use kseg_log::{Log, LogDir, LogDirOptions, Offset, TopicPartition};
 use kseg_repair::{Problem, Repair, Trim, Verifier};
-use kseg_store::{ErrorKind, Health, Record, Store, TopicConfig};
+use kseg_store::{Durability, ErrorKind, Health, Partition, Record, Store, TopicConfig};
 
 use crate::read::{append, append_segments, open, small_segments};
 use crate::sample::some;
@@ -265,6 +265,57 @@ fn a_journal_that_is_removed_during_its_replay_is_reported_as_lost() {
         }
     }
     assert!(refusals > 0);
+}
+
+#[test]
+fn a_commit_is_claimed_while_other_partitions_are_flushed() {
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let durable = Arc::new(Mutex::new(None::<Partition>));
+        let killed = Arc::new(Mutex::new(Vec::new()));
+        let (watched, armed, states) = (disk.clone(), durable.clone(), killed.clone());
+        let faulty = Faulty::with_rule(disk, move |call, path, _| {
+            let partition = armed.lock().unwrap().clone();
+            if let Some(partition) = partition
+                && call == Call::Stat
+                && path.starts_with("/data/buffered-1")
+            {
+                let offset = partition.append(Record::new("value")).unwrap().wait().unwrap();
+                states.lock().unwrap().push((offset, watched.after(Loss::Nothing)));
+            }
+            None
+        });
+        let store = builder(Arc::new(faulty)).journal_size(0).open("/data").unwrap();
+        let config = TopicConfig::new().partitions(2).durability(Durability::Buffered);
+        for partition in store.topic_with("buffered", config).unwrap().partitions() {
+            partition.append(Record::new("value")).unwrap().wait().unwrap();
+        }
+
+        *durable.lock().unwrap() = Some(store.topic("t").unwrap().partition(0).unwrap());
+        store.flush().unwrap();
+        durable.lock().unwrap().take();
+
+        let (offset, disk) = killed.lock().unwrap().pop().expect("the flush checks the name of its segment");
+        assert!(disk.names().remove(FIRST.as_ref()).unwrap());
+        let error = reopen(&Arc::new(disk)).topic("t").unwrap_err().to_string();
+        assert!(error.contains(&format!("offsets 0 to {offset} are lost")), "{error}");
+    });
+}
+
+#[test]
+fn a_topic_whose_entry_is_lost_with_the_manifest_is_named() {
+    let disk = closed();
+    let older = read(&disk, "/data/kseg-topics.json");
+    let store = reopen(&disk);
+    store.topic_with("later", TopicConfig::new().compacted(true)).unwrap();
+    store.close().unwrap();
+    disk.names().write("/data/kseg-topics.json".as_ref(), &older, true).unwrap();
+    assert!(disk.names().remove(MANIFEST.as_ref()).unwrap());
+
+    let warnings = reopen(&disk).recovery().warnings.clone();
+
+    let named = Vec::from_iter(warnings.iter().filter(|warning| warning.starts_with("topic ")));
+    assert!(matches!(named[..], [only] if only.starts_with("topic later has no entry")), "{warnings:?}");
 }
 
 #[test]

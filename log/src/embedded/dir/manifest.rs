@@ -27,7 +27,7 @@ use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::OnGap;
 use crate::kafka::partition::Log;
-use crate::own_files::{MANIFEST, OLD_RESUME_POINTS};
+use crate::own_files::{MANIFEST, OLD_RESUME_POINTS, TOPICS};
 
 impl LogDir {
     /// See [`forget_journal`](crate::embedded::store_api::forget_journal).
@@ -61,6 +61,22 @@ impl DirInner {
         let path = self.path.join(MANIFEST);
         let cause = "the file was missing, damaged or an older copy; rebuilt it from the checkpoints";
         self.store.had_damaged_manifest.then(|| format!("{}: {cause}", path.display()))
+    }
+
+    /// Names the topics that have only folders, if the manifest cannot show whether they had an entry.
+    pub(crate) fn entry_warnings(&self) -> Vec<String> {
+        if !self.store.had_damaged_manifest && !self.store.had_cleared_manifest {
+            return Vec::new();
+        }
+
+        let config = self.config.lock();
+        let mut names = Vec::from_iter(config.partitions().into_iter().map(|partition| partition.topic));
+        names.dedup();
+        names.retain(|name| config.is_broker_topic(name));
+
+        let describe =
+            |name| format!("topic {name} has no entry in {TOPICS}; if it had settings, set them again");
+        names.into_iter().map(describe).collect()
     }
 
     /// Fails if the store has lost the entry of a topic.

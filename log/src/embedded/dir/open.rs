@@ -218,6 +218,7 @@ impl StoreFiles {
         let StoreFiles { snapshot, kept, wants_watermarks, trusts_folders } = self;
         let was_current = snapshot.stored.condition == Condition::Current;
         let had_damaged_manifest = snapshot.manifest_damage().is_some();
+        let had_cleared_manifest = snapshot.stored.condition == Condition::Cleared;
         let had_altered_topics = snapshot.has_altered_topics();
         let had_journal = kseg_journal::internal::FILE_NAMES.iter().any(|name| snapshot.has_file(name));
         let was_live_copy = snapshot.state == DirState::CopyOfOpen;
@@ -255,6 +256,7 @@ impl StoreFiles {
             may_have_parked,
             modified,
             had_damaged_manifest,
+            had_cleared_manifest,
             had_altered_topics,
             had_journal,
             may_have_had_journal,

@@ -165,6 +165,7 @@ impl StoreDir {
     /// Returns the warnings about a lost or damaged manifest, and about the files of another moment that were set aside.
     pub fn file_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::from_iter(self.inner.manifest_warning());
+        warnings.extend(self.inner.entry_warnings());
         warnings.extend_from_slice(&self.inner.store.left_over.lock());
         warnings
     }

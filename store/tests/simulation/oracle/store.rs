@@ -198,7 +198,7 @@ impl Oracle {
             let limits = (limit("retention.ms"), limit("retention.bytes"));
             let expected = (topic.plan.expires.then_some(DAY.as_millis() as u64), topic.plan.retention_bytes);
             require!(
-                Topics,
+                Topics => Some(Symptom::EntryIsLost(name)),
                 limits == expected,
                 "topic {name}: expected the limits {expected:?}, found {limits:?}"
             );
