@@ -162,7 +162,7 @@ impl StoreDir {
         self.inner.open_logs().into_iter().map(|(_, log)| StoreLog(log)).collect()
     }
 
-    /// Returns the warnings about a lost or damaged manifest, and about the files of another moment that were set aside.
+    /// Returns the warnings about an unusable manifest, topics without an entry, and files of another moment that were set aside.
     pub fn file_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::from_iter(self.inner.manifest_warning());
         warnings.extend(self.inner.entry_warnings());
