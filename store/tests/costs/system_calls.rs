@@ -203,11 +203,10 @@ fn a_short_run_of_any_store_stays_within_its_budget() {
 fn a_new_topic_stays_within_its_budget() {
     const TOPICS: usize = 200;
 
-    let runs = trace(|folder| {
-        let path = folder.join("store");
-        append_to_store(&path);
+    let create_topics = |path: &Path| {
+        append_to_store(path);
         // On a busy machine, maintenance would otherwise run meanwhile.
-        let store = Store::builder().maintenance_interval(Duration::MAX).open(&path).unwrap();
+        let store = Store::builder().maintenance_interval(Duration::MAX).open(path).unwrap();
         counted(|| {
             for topic in 0..TOPICS {
                 let topic = store.topic(&format!("new{topic}")).unwrap();
@@ -215,13 +214,16 @@ fn a_new_topic_stays_within_its_budget() {
             }
             store.close().unwrap();
         });
-    });
-    let Some(mut topics) = runs.map(shortest) else { return };
-    // A pool reads the limit on descriptors before it starts a thread.
-    topics.0.retain(|call| !is_thread_call(call) && !call.contains(" prlimit64("));
+    };
+    let runs = trace(|folder| (0..3).for_each(|run| create_topics(&folder.join(format!("store{run}")))));
+    let Some(mut runs) = runs else { return };
+    for run in &mut runs {
+        // A pool reads the limit on descriptors before it starts a thread.
+        run.0.retain(|call| !is_thread_call(call) && !call.contains(" prlimit64("));
+    }
 
     // The shared files of the close count as four more.
-    topics.assert_within(TOPICS + 4, 5, 50);
+    shortest(runs).assert_within(TOPICS + 4, 5, 50);
 }
 
 #[test]
