@@ -10,7 +10,6 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kseg_format::{Batch, BatchHeader, Offset, Uuid};
 use kseg_io_backends::{Backend, IoError};
 use kseg_journal::{Event, Follower, Location, Mark};
@@ -159,17 +158,16 @@ pub(super) struct Journalled {
     discards: u64,
 }
 
-/// Batches that were read from the journal.
+/// Batches that were read from the journal or from a pending file.
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
     bytes: Vec<u8>,
     /// The start of the next batch in `bytes`.
     next: usize,
     /// The place of that batch and the size of the rest of its chunk in `bytes`, followed by those of the later chunks.
-    places: VecDeque<(Location, usize)>,
+    /// The batches of a pending file have no place.
+    places: VecDeque<(Option<Location>, usize)>,
     path: PathBuf,
-    /// The remaining batches of a pending file, which take the place of `places`. They are verified.
-    pending: VecDeque<Bytes>,
 }
 
 impl Polled {
@@ -295,33 +293,35 @@ impl Loaded {
         }
 
         self.bytes.extend_from_slice(body);
-        self.places.push_back((place.location, self.bytes.len() - start));
+        self.places.push_back((Some(place.location), self.bytes.len() - start));
     }
 
     /// Returns the batches of `pending` that end after `offset`. Each has the start of that file as its position.
     pub(super) fn of_pending(pending: &PendingFile, offset: Offset) -> Loaded {
-        let batches = pending.batches_from(offset).cloned().collect();
-        Loaded { pending: batches, path: pending.path.clone(), ..Loaded::default() }
+        let mut loaded = Loaded { path: pending.path.clone(), ..Loaded::default() };
+        for batch in pending.batches_from(offset) {
+            loaded.bytes.extend_from_slice(batch);
+        }
+        loaded.places.push_back((None, loaded.bytes.len()));
+        loaded
     }
 
     /// Moves to the first batch that ends at or after `offset`, and verifies it.
     pub(super) fn find(&mut self, offset: Offset) -> Result<Option<BatchHeader>> {
-        if let Some(batch) = self.pending.front() {
-            return Ok(BatchHeader::read(batch).ok());
-        }
-
         while let Some(&(place, size)) = self.places.front() {
             if size == 0 {
                 self.places.pop_front();
                 continue;
             }
-            if !self.path.ends_with(place.file_name()) {
+            if let Some(place) = place
+                && !self.path.ends_with(place.file_name())
+            {
                 self.path.set_file_name(place.file_name());
             }
             let batch = Batch::parse(&self.bytes[self.next..][..size]).and_then(Batch::verify);
             let header = *batch
                 .map_err(|source| {
-                    let (path, position) = (self.path.clone(), place.position());
+                    let (path, position) = (self.path.clone(), place.map_or(0, Location::position));
                     ReadError::InvalidBatch { path, position, offset, source }
                 })?
                 .header();
@@ -335,14 +335,10 @@ impl Loaded {
 
     /// Consumes the batch that [`find`](Self::find) has returned. Returns it with its file and position.
     pub(super) fn take(&mut self) -> Option<(Batch<'_>, &Path, u64)> {
-        if let Some(batch) = self.pending.pop_front() {
-            self.bytes = batch.into();
-            return Some((Batch::parse(&self.bytes).ok()?.skip_checksum().into(), &self.path, 0));
-        }
-
         let (place, size) = self.places.front_mut()?;
         let batch = Batch::parse(&self.bytes[self.next..][..*size]).ok()?;
-        let position = std::mem::replace(place, place.slice(batch.size(), usize::MAX)).position();
+        let position = place.map_or(0, Location::position);
+        *place = place.map(|place| place.slice(batch.size(), usize::MAX));
         *size -= batch.size();
         self.next += batch.size();
         Some((batch.skip_checksum().into(), &self.path, position))

@@ -62,8 +62,8 @@ impl Backlog {
     /// Returns the wanted batches of a partition in order.
     pub fn batches(&self, key: Key) -> impl DoubleEndedIterator<Item = Batch<'_>> {
         let all = self.partitions.get(&key).into_iter();
-        let wanted = all.flat_map(|known| known.batches.values().filter(|(end, _)| *end > known.floor));
-        wanted.filter_map(|(_, bytes)| Batch::parse(bytes).ok())
+        let wanted = all.flat_map(|known| known.batches_from(known.floor));
+        wanted.filter_map(|bytes| Batch::parse(bytes).ok())
     }
 
     /// Returns the offset of a partition's latest deletion.

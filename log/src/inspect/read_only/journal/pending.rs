@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
 use kseg_format::{Batches, Offset};
 use kseg_io_backends::{Backend, IoError};
 
@@ -21,7 +20,7 @@ pub struct PendingFile {
     /// The position of the first damage, and a replacement file with the intact batches.
     pub salvaged: Option<(u64, Vec<u8>)>,
     /// The end offset and bytes of each batch, by base offset.
-    pub(super) batches: BTreeMap<Offset, (Offset, Bytes)>,
+    pub(super) batches: BTreeMap<Offset, (Offset, Vec<u8>)>,
     /// The offset below which batches are not kept.
     pub(super) floor: Offset,
 }
@@ -64,8 +63,8 @@ impl PendingFile {
     }
 
     /// Returns the batches that end after `offset`.
-    pub(crate) fn batches_from(&self, offset: Offset) -> impl Iterator<Item = &Bytes> {
-        self.batches.values().filter(move |(end, _)| *end > offset).map(|(_, bytes)| bytes)
+    pub(crate) fn batches_from(&self, offset: Offset) -> impl DoubleEndedIterator<Item = &[u8]> {
+        self.batches.values().filter(move |(end, _)| *end > offset).map(|(_, bytes)| &bytes[..])
     }
 
     /// Reads the file at `path`, which may be in the data directory.
@@ -104,7 +103,7 @@ impl PendingFile {
         for batch in Batches::new(&chunk.batches).flatten() {
             if let Some(base) = batch.base_offset().filter(|&base| base.max(self.floor) < batch.next_offset())
             {
-                self.batches.insert(base, (batch.next_offset(), Bytes::copy_from_slice(batch.as_bytes())));
+                self.batches.insert(base, (batch.next_offset(), batch.as_bytes().to_vec()));
             }
         }
     }
