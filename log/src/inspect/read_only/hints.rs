@@ -51,6 +51,18 @@ pub(super) fn seek_offset(
     Ok(entry)
 }
 
+/// Returns the offset after the valid batches of `segment` that start below `limit`. Reads only from the last index entry before it.
+pub(super) fn end_before(
+    backend: &dyn Backend,
+    segment: &SegmentFile,
+    limit: Offset,
+) -> Result<Offset, IoError> {
+    let mut scanner = Scanner::new(BufferedFile::open(backend, &segment.path)?);
+    scanner.headers_only(true);
+    seek_offset(backend, &mut scanner, segment, Offset::new(limit.get() - 1))?;
+    scanner.skip_valid(segment.base, limit)
+}
+
 /// Returns the last offset index entry at or before `target`.
 pub(super) fn offset_entry(
     backend: &dyn Backend,

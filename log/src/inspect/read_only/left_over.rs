@@ -35,10 +35,9 @@ use kseg_segment::internal::is_foreign_index;
 use kseg_segment::{BatchReader, FileKind, RollingLog, Suffix, file_name};
 
 use super::file::BufferedFile;
-use super::hints::seek_offset;
+use super::hints::end_before;
 use super::layout::SegmentFile;
 use super::losses::first_epoch_start;
-use super::scanner::Scanner;
 use crate::error::{Error, Result};
 use crate::files::manifest::PartitionClaim;
 use crate::files::segment_names::list_folder;
@@ -414,14 +413,7 @@ fn segment_file(folder: &Path, base: Offset, size: u64) -> SegmentFile {
 
 /// Returns the offset after the last batch of `file`, according to the headers after its last index entry.
 fn end_of(backend: &dyn Backend, file: &SegmentFile) -> Result<Option<Offset>, IoError> {
-    let limit = Offset::new(i64::MAX);
-    let end = BufferedFile::open(backend, &file.path).map(Scanner::new).and_then(|mut scanner| {
-        scanner.headers_only(true);
-        seek_offset(backend, &mut scanner, file, limit)?;
-        scanner.skip_valid(file.base, limit)
-    });
-
-    match end {
+    match end_before(backend, file, Offset::new(i64::MAX)) {
         // A writer has opened the log since it was listed.
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         end => end.map(Some),

@@ -16,13 +16,12 @@ use kseg_io_backends::{Backend, Entry};
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use super::file::BufferedFile;
-use super::hints::seek_offset;
+use super::hints::end_before;
 use super::image::{end_after_damage, find_batch};
 use super::journal::{PendingFile, locate};
 use super::layout::{Layout, Listing, SegmentFile};
 use super::left_over::take_left_over;
 use super::offloaded::deleted_before;
-use super::scanner::Scanner;
 use super::snapshot::{DirSnapshot, LOADS, Stamp};
 use crate::error::{Error, Result};
 use crate::file_limits;
@@ -396,11 +395,7 @@ fn is_padded_after(backend: &dyn Backend, file: &SegmentFile, size: u64) -> Resu
 
 /// Returns the offset after the last valid batch of `file`. Stops reading at `limit`.
 fn end_of(backend: &dyn Backend, file: &SegmentFile, limit: Offset) -> Result<Offset> {
-    let mut scanner = Scanner::new(BufferedFile::open(backend, &file.path)?);
-    scanner.headers_only(true);
-    seek_offset(backend, &mut scanner, file, Offset::new(limit.get() - 1))?;
-
-    let end = scanner.skip_valid(file.base, limit)?;
+    let end = end_before(backend, file, limit)?;
     Ok(if end < limit { end_after_damage(backend, file, end)? } else { end })
 }
 
