@@ -10,7 +10,7 @@
 //! times. It never ends if the folder's time is in the future.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::Offset;
@@ -35,8 +35,8 @@ pub struct ReadCache {
     pub(super) start: Memo<Vec<Stamp>, ClaimedStart>,
     /// The highest log start offset that the folder or the manifest has had.
     pub(super) highest_start: Mutex<Option<Offset>>,
-    /// Keyed by the data directory. It keeps the journal's index between readers.
-    pub(super) journal: Memo<PathBuf, JournalView>,
+    /// The view that keeps the journal's index between readers.
+    pub(super) journal: Mutex<Option<JournalView>>,
     /// The latest state of the data directory in which it had no pending file of the partition.
     pub(super) not_parked: Memo<Stamp, ()>,
     /// The latest check that found no loss.
@@ -52,14 +52,8 @@ impl fmt::Debug for ReadCache {
 }
 
 /// One result, and the key that describes its inputs. Its lock is never held during I/O.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Memo<Key, Value>(Mutex<Option<(Key, Value)>>);
-
-impl<Key, Value> Default for Memo<Key, Value> {
-    fn default() -> Self {
-        Memo(Mutex::new(None))
-    }
-}
 
 impl<Key, Value: Clone> Memo<Key, Value> {
     /// Returns the result if its key `is_current`.

@@ -1,6 +1,5 @@
 //! A partition directory and the small files that describe it.
 
-use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -85,9 +84,9 @@ impl Partition {
     /// Works like [`new`](Self::new), and includes the records that are only in the journal.
     pub(super) fn with_journal(dir: &Path, backend: Arc<dyn Backend>, cache: Arc<ReadCache>) -> Self {
         let journal = locate(dir).map(|(root, _)| {
-            let load = || Ok::<_, Infallible>(JournalView::new(&root));
-            let Ok(view) = cache.journal.get_or_load(Some(root.clone()), load);
-            view
+            let mut kept = cache.journal.lock();
+            kept.take_if(|view| view.root != root);
+            kept.get_or_insert_with(|| JournalView::new(&root)).clone()
         });
         Self { journal, cache, ..Self::new(dir, backend) }
     }
