@@ -21,6 +21,7 @@ pub type Result<T> = std::result::Result<T, IoError>;
 pub struct BufferedFile {
     file: Arc<dyn RawFile>,
     pub path: Arc<Path>,
+    /// The size of the file when it was opened. Reads stop there.
     pub size: u64,
     buffer: Vec<u8>,
     buffer_at: u64,
@@ -66,11 +67,6 @@ impl BufferedFile {
         self.buffer.clear();
         self.size = self.file.len()?;
         Ok(())
-    }
-
-    /// Returns the size of the file when it was opened. Reads stop there.
-    pub(super) fn size(&self) -> u64 {
-        self.size
     }
 
     pub(super) fn raw(&self) -> &Arc<dyn RawFile> {
@@ -154,7 +150,7 @@ impl BufferedFile {
         Ok(())
     }
 
-    /// Reads a few bytes without moving the buffer.
+    /// Reads without moving the buffer.
     pub(crate) fn peek(&self, at: u64, into: &mut [u8]) -> Result<usize> {
         self.file.read_at(into, at)
     }

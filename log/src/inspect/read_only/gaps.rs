@@ -27,17 +27,8 @@ pub(super) fn at_start(partition: &Partition, layout: &Layout) -> Option<ReadWar
     check(partition, layout, None, from.max(layout.stored_start)..first)
 }
 
-/// Checks the gap between `segment` and its successor.
-pub(super) fn after_segment(
-    partition: &Partition,
-    layout: &Layout,
-    segment: &SegmentFile,
-    offsets: Range<Offset>,
-) -> Option<ReadWarning> {
-    check(partition, layout, Some(segment), offsets)
-}
-
-fn check(
+/// Checks the gap between `file` and its successor, or the one before the first segment.
+pub(super) fn check(
     partition: &Partition,
     layout: &Layout,
     file: Option<&SegmentFile>,

@@ -74,7 +74,7 @@ impl ValidEnd {
         let offset = scanner.skip_valid(from, Offset::new(i64::MAX))?;
         let position = scanner.position;
         let precedes_data = position < scanner.end()
-            && scanner.bytes_at(position, BatchHeader::MAX_LEN)?.iter().any(|&byte| byte != 0);
+            && scanner.file.bytes(position, BatchHeader::MAX_LEN)?.iter().any(|&byte| byte != 0);
 
         // A caller would leave such batches out, as it does an interrupted write.
         if precedes_data && let Some(newer) = scanner.newer_magic()?.and_then(NewerFormat::unambiguous) {

@@ -71,7 +71,7 @@ pub(super) fn offset_entry(
 ) -> Option<IndexEntry> {
     let relative = target.relative_to(segment.base).map_or(i32::MAX, |relative| relative.get());
     let mut file = open(backend, segment, "index")?;
-    let (mut low, mut high) = (0, file.size() / OFFSET_ENTRY as u64);
+    let (mut low, mut high) = (0, file.size / OFFSET_ENTRY as u64);
     let mut found = None;
     // A search for the end of the segment tries the last entry first.
     let mut middle = if relative == i32::MAX { high.saturating_sub(1) } else { high / 2 };
@@ -99,7 +99,7 @@ pub(super) fn time_entry(
     target: Timestamp,
 ) -> Option<(Timestamp, Offset)> {
     let mut file = open(backend, segment, "timeindex")?;
-    let mut slots = 1..file.size() / TIME_ENTRY as u64;
+    let mut slots = 1..file.size / TIME_ENTRY as u64;
     let mut read = |slot, slots: &Range<u64>| {
         let entry = probe_slot::<TIME_ENTRY>(&mut file, slot, slots.start - 1..slots.end)?;
         let timestamp = Timestamp::new(i64::from_be_bytes(field(&entry, 0)));
@@ -127,7 +127,7 @@ pub(super) fn time_entry(
 /// Returns the timestamp in the last slot of the time index, unless the slot is padding.
 pub(super) fn last_time(backend: &dyn Backend, segment: &SegmentFile) -> Option<Timestamp> {
     let file = open(backend, segment, "timeindex")?;
-    let slot = (file.size() / TIME_ENTRY as u64).checked_sub(1)?;
+    let slot = (file.size / TIME_ENTRY as u64).checked_sub(1)?;
     let timestamp = i64::from_be_bytes(field(&read_slot::<TIME_ENTRY>(&file, slot)?, 0));
     (timestamp > 0).then_some(Timestamp::new(timestamp))
 }

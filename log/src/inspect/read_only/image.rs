@@ -73,7 +73,7 @@ pub fn judge_gap(
     partition.find_losses()?;
     let layout = Layout::default().reload(&partition)?;
     let segment = layout.segment_of(offsets.start);
-    Ok(segment.and_then(|segment| gaps::after_segment(&partition, &layout, segment, offsets)))
+    Ok(segment.and_then(|segment| gaps::check(&partition, &layout, Some(segment), offsets)))
 }
 
 /// Applies the gap rule to the offsets before the first segment in `folder`.
@@ -102,7 +102,7 @@ pub fn find_batch_in(
 ) -> Result<Option<(u64, BatchHeader)>, IoError> {
     let mut file = BufferedFile::new(file)?;
     file.set_scattered(true);
-    let segment = SegmentFile { base: *base, next_base: None, path: path.clone(), size: file.size() };
+    let segment = SegmentFile { base: *base, next_base: None, path: path.clone(), size: file.size };
     let mut scanner = Scanner::new(file);
     seek_offset(backend, &mut scanner, &segment, offset)?;
     while let Some(header) = scanner.header()? {

@@ -18,7 +18,7 @@ use super::layout::{CHANGE_RETRIES, Layout, SegmentFile};
 use super::losses::REMEDY;
 use super::partition::{Partition, end_in};
 use super::scanner::Step;
-use super::tail::{Journalled, Loaded};
+use super::tail::Loaded;
 use super::{gaps, journal, offloaded, search};
 use crate::error::Error;
 use crate::sync::Mutex;
@@ -419,7 +419,7 @@ impl LogReader {
         cursor.advance(&header);
         let path = &cursor.segment.path;
         // The verified bytes are still buffered, so this does not read the file again.
-        let batch = Batch::parse(cursor.scanner.bytes_at(position, header.size())?).map_err(|source| {
+        let batch = Batch::parse(cursor.scanner.file.bytes(position, header.size())?).map_err(|source| {
             ReadError::InvalidBatch { path: path.clone(), position, offset: from, source }
         })?;
         Ok(Some(ReadEvent::Batch { batch: batch.skip_checksum().into(), from, path, position }))
@@ -551,7 +551,8 @@ impl LogReader {
     /// Moves to the journal if it has the next record.
     fn enter_journal(&mut self) -> Result<bool> {
         // The topic may have been created again since its id was checked.
-        if differs(self.topic_id, self.layout.journalled.as_ref().and_then(Journalled::topic_id)) {
+        let key = self.layout.journalled.as_ref().and_then(|journalled| journalled.key);
+        if differs(self.topic_id, key.map(|(id, _)| id)) {
             return Err(ReadError::Changed { path: self.partition.dir.clone() });
         }
         let mut loaded = self.partition.load_journalled(&self.layout, self.next)?;
@@ -607,7 +608,7 @@ impl LogReader {
         self.last_in_segment = None;
         if self.next < next_base {
             let gap = self.next..next_base;
-            self.warnings.extend(gaps::after_segment(&self.partition, &self.layout, &cursor.segment, gap));
+            self.warnings.extend(gaps::check(&self.partition, &self.layout, Some(&cursor.segment), gap));
             self.gap_start.get_or_insert(self.next);
             self.next = next_base;
         }

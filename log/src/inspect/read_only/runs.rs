@@ -33,8 +33,7 @@ pub enum Run {
 /// The batches of one segment within a range of offsets. The reader continues after damage.
 #[derive(Debug)]
 pub struct BatchRuns {
-    file: Arc<dyn RawFile>,
-    /// Used only for large batches and after damage.
+    /// Its buffer is used only for large batches and after damage.
     scanner: Scanner,
     base: Offset,
     /// The position of the next batch.
@@ -91,10 +90,10 @@ impl BatchRuns {
         position: u64,
         wanted: Range<Offset>,
     ) -> Result<BatchRuns, IoError> {
-        let scanner = Scanner::new(BufferedFile::new(file.clone())?);
+        let scanner = Scanner::new(BufferedFile::new(file)?);
         let floor = if position == 0 { base } else { wanted.start };
         let (damage, holes_below, buffer) = (None, Offset::ZERO, Bytes::new());
-        Ok(BatchRuns { file, scanner, base, position, floor, wanted, damage, holes_below, buffer })
+        Ok(BatchRuns { scanner, base, position, floor, wanted, damage, holes_below, buffer })
     }
 
     /// Starts at the first `wanted` batch of `file`, which is the segment with the given base offset and path.
@@ -194,7 +193,7 @@ impl BatchRuns {
             bytes = bytes::BytesMut::zeroed(size);
         }
         bytes.resize(size, 0);
-        let read = self.file.read_at(&mut bytes, self.position)?;
+        let read = self.scanner.file.peek(self.position, &mut bytes)?;
         bytes.truncate(read);
         self.buffer = bytes.freeze();
         Ok(self.buffer.clone())

@@ -155,11 +155,6 @@ impl Scanner {
         }
     }
 
-    /// Returns up to `len` bytes at any position.
-    pub(crate) fn bytes_at(&mut self, position: u64, len: usize) -> Result<&[u8], IoError> {
-        self.file.bytes(position, len)
-    }
-
     /// Returns the current batch after verifying its checksum.
     pub(super) fn batch(&mut self, header: &BatchHeader) -> Result<CheckedBatch<'_>, ScanError> {
         if header.size() > UNVERIFIED_MAX {

@@ -78,7 +78,7 @@ pub(super) fn gap_after(
         cursor.advance(&header);
     }
     cursor.check_sealed_end()?;
-    Ok(gaps::after_segment(partition, layout, segment, cursor.floor.max(layout.start())..next_base))
+    Ok(gaps::check(partition, layout, Some(segment), cursor.floor.max(layout.start())..next_base))
 }
 
 /// Returns the offset of the first record at or after both `from` and `target`, or the log end offset.
@@ -144,7 +144,7 @@ pub(super) fn first_record(
         end = cursor.floor.max(start);
         trace(cursor.into());
         if let Some(next_base) = segment.next_base {
-            gap = gap.or_else(|| gaps::after_segment(partition, layout, segment, end..next_base));
+            gap = gap.or_else(|| gaps::check(partition, layout, Some(segment), end..next_base));
         }
     }
     // The scan may have counted a partly written batch, and the log may have grown since.

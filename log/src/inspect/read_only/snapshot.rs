@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::checkpoint::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::checkpoint::parse_offsets;
 use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Entry, IoError};
@@ -28,8 +29,8 @@ use self::files::Files;
 pub(crate) use self::files::KeptFiles;
 pub(crate) use self::rules::log_start;
 pub use self::stamp::Stamp;
-use crate::error::Result;
 use crate::error::copy::copy_of;
+use crate::error::{Error, Result};
 use crate::files::config::topic_changes::ChangeLog;
 use crate::files::config::topics_file::{Topic, Topics};
 use crate::files::dir_lock;
@@ -409,7 +410,10 @@ impl DirSnapshot {
 
     /// Returns the entries of one of Kafka's checkpoints of offsets. A missing file has none.
     pub fn checkpoint(&self, name: &str) -> Result<&BTreeMap<TopicPartition, Offset>> {
-        self.files.checkpoint(name)
+        self.files.checkpoint_file(name).parse(|bytes| {
+            parse_offsets(bytes.unwrap_or_default())
+                .map_err(|error| Error::Checkpoint(error.in_file(self.root().join(name))))
+        })
     }
 
     /// Returns a partition's entry in such a checkpoint, unless the file is invalid.

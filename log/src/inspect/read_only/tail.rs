@@ -181,12 +181,6 @@ impl Polled {
     }
 }
 
-impl Journalled {
-    pub(super) fn topic_id(&self) -> Option<Uuid> {
-        self.key.map(|(id, _)| id)
-    }
-}
-
 impl JournalView {
     /// Returns the view of the journal in `root`. Does no I/O.
     pub fn new(root: &Path) -> JournalView {
@@ -197,11 +191,6 @@ impl JournalView {
         cache.truncate(CACHED - 1);
         cache.push_front((root.clone(), Arc::clone(&index)));
         JournalView { root, index }
-    }
-
-    /// Returns the view for the partition in `folder`, unless that is not in a data directory.
-    pub(super) fn of_folder(folder: &Path) -> Option<JournalView> {
-        Some(JournalView::new(&locate(folder)?.0))
     }
 
     /// Makes the entries durable that have been read, so that a power loss cannot remove records that a reader has seen.
@@ -241,7 +230,8 @@ impl JournalView {
 
     /// Works like [`poll`](Self::poll) for a folder that need not be in a data directory.
     pub(super) fn poll_folder(backend: &dyn Backend, folder: &Path) -> Result<Polled, IoError> {
-        JournalView::of_folder(folder).map_or(Ok(Polled::default()), |view| view.poll(backend, folder, None))
+        let Some((root, _)) = locate(folder) else { return Ok(Polled::default()) };
+        JournalView::new(&root).poll(backend, folder, None)
     }
 
     /// Reads consecutive chunks from the one with `offset` on. The result is empty if the journal did not have that one.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use kseg_format::Uuid;
 use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
-use kseg_format::checkpoint::parse_offsets;
 use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::internal::FileLimit;
@@ -21,7 +20,7 @@ use kseg_journal::internal::{Ending, FILE_NAMES, ending};
 
 use super::rules::with_prefix;
 use super::{LOADS, Stamp};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::file_limits;
 use crate::files::config::topic_changes::ChangeLog;
 use crate::files::config::topic_lines::TopicLines;
@@ -372,12 +371,5 @@ impl Files {
 
     pub(super) fn has_checkpoint_changed(&self, backend: &dyn Backend, name: &str) -> Result<bool, IoError> {
         self.checkpoint_file(name).clone().read(backend, self.root.join(name), file_limits::CHECKPOINT)
-    }
-
-    pub(super) fn checkpoint(&self, name: &str) -> Result<&Offsets> {
-        self.checkpoint_file(name).parse(|bytes| {
-            parse_offsets(bytes.unwrap_or_default())
-                .map_err(|error| Error::Checkpoint(error.in_file(self.root.join(name))))
-        })
     }
 }

@@ -273,7 +273,7 @@ impl DirSnapshot {
     ) -> Result<Vec<(TopicPartition, PartitionClaim)>> {
         let mut claims = Vec::new();
         // Other checks report these files if they are malformed.
-        let valid = |name| self.files.checkpoint_file(name).get().map(|_| self.files.checkpoint(name).ok());
+        let valid = |name| self.files.checkpoint_file(name).get().map(|_| self.checkpoint(name).ok());
 
         let mut points: BTreeMap<TopicPartition, Offset> = BTreeMap::new();
         if !self.is_closed() {
