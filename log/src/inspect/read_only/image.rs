@@ -6,16 +6,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{BatchHeader, Offset};
-use kseg_io_backends::{Backend, IoError, OpenHow, RawFile, Verdict};
+use kseg_io_backends::{Backend, IoError, OpenHow, RawFile};
 
 use super::event::{ReadWarning, Result};
 use super::file::BufferedFile;
 use super::gaps;
 use super::hints::seek_offset;
+use super::journal::first_bytes;
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
 use super::runs::{BatchRuns, Run};
 use super::scanner::Scanner;
+use super::snapshot::Stamp;
 use crate::error::Error;
 use crate::files::config::topics_file::TOPICS;
 
@@ -25,10 +27,7 @@ pub const BACKUP_NOTICE: &[u8] = b"{\"this backup is unfinished; run the backup 
 /// Returns whether `root` is a backup that is incomplete or not completely applied.
 pub fn is_unfinished_backup(backend: &dyn Backend, root: &Path) -> Result<bool, IoError> {
     let (names, path, len) = (backend.names(), root.join(TOPICS), BACKUP_NOTICE.len() as u64);
-    let stat = match names.stat(&path) {
-        Err(error) if error.kind() == ErrorKind::NotADirectory => None,
-        stat => stat?,
-    };
+    let stat = Stamp::of(backend, &path)?.stat();
     // A backup may replace the file meanwhile.
     match stat.filter(|stat| stat.len == len).map(|_| names.read(&path, len)) {
         Some(Err(error)) if error.kind() == ErrorKind::FileTooLarge => Ok(false),
@@ -118,12 +117,7 @@ pub fn find_batch_in(
 pub fn journal_version(backend: &dyn Backend, root: &Path) -> Result<Vec<[u8; 32]>, IoError> {
     let mut headers = Vec::new();
     for name in kseg_journal::internal::FILE_NAMES {
-        let mut header = [0; 32];
-        match backend.open(&root.join(name), OpenHow::Read) {
-            Err(error) if error.verdict() == Verdict::Absent => continue,
-            file => file?.read_at(&mut header, 0)?,
-        };
-        headers.push(header);
+        headers.extend(first_bytes(backend, &root.join(name))?);
     }
     Ok(headers)
 }

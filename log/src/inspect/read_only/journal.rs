@@ -45,7 +45,7 @@ use crate::files::parked;
 use crate::files::partition_metadata::read_topic_id;
 use crate::inspect::read_only::remains::Remains;
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
-use crate::own_files::PENDING;
+use crate::own_files::{PENDING, parent_of};
 use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 
@@ -430,8 +430,7 @@ pub(super) fn waiting_records(folder: &Path, root: &Path, file: &Path) -> ReadEr
 pub fn locate(folder: &Path) -> Option<(PathBuf, TopicPartition)> {
     let split = |folder: &Path| {
         let name = parse_dir_name(folder.file_name()?.to_str()?).ok()?;
-        let root = folder.parent().filter(|root| !root.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        Some((root.to_owned(), name))
+        Some((parent_of(folder).to_owned(), name))
     };
     // A path such as `.` or a symbolic link can hide the partition or its store. A store can also link to a folder elsewhere.
     let is_in_store = |(root, _): &(PathBuf, _)| root.join(TOPICS).exists();
@@ -483,10 +482,15 @@ fn active_segment(backend: &dyn Backend, folder: &Path) -> Result<Option<Segment
 
 fn version(backend: &dyn Backend, path: &Path) -> Result<Option<Version>, IoError> {
     let Some(stat) = backend.names().stat(path)? else { return Ok(None) };
+    Ok(first_bytes(backend, path)?.map(|start| (path.to_owned(), stat.len, stat.modified, start)))
+}
+
+/// Returns the start of the file at `path`, if it exists.
+pub(super) fn first_bytes(backend: &dyn Backend, path: &Path) -> Result<Option<[u8; 32]>, IoError> {
     let mut start = [0; 32];
     match backend.open(path, OpenHow::Read) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         file => file?.read_at(&mut start, 0)?,
     };
-    Ok(Some((path.to_owned(), stat.len, stat.modified, start)))
+    Ok(Some(start))
 }

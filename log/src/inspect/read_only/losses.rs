@@ -535,11 +535,7 @@ impl DirSnapshot {
     ) -> Result<Vec<Loss>> {
         let find = |snapshot: &DirSnapshot| match find(snapshot) {
             // A writer has removed a listed file, so it has the partition open.
-            Err(Error::Io(error) | Error::Segment { source: kseg_segment::Error::Io(error), .. })
-                if error.kind() == ErrorKind::NotFound =>
-            {
-                Ok(Vec::new())
-            }
+            Err(error) if error.io().is_some_and(|io| io.kind() == ErrorKind::NotFound) => Ok(Vec::new()),
             found => found,
         };
         let mut suspected = find(self)?;

@@ -46,14 +46,12 @@ pub(crate) fn lines_after(
     let base = LazyCell::new(|| file.filter(|file| manifest_sequence(file).is_some()).map(crc32c::crc32c));
     let mut found = Found { lines: manifest.topic_lines.clone(), ..Found::default() };
     let add = |event: Event<'_>, _| {
-        let (Event::Entry(mut entry) | Event::LostEntry(mut entry)) = event else { return };
+        let (Event::Entry(entry) | Event::LostEntry(entry)) = event else { return };
         match Chunk::topic_lines(entry) {
             Some(later) if base.is_none_or(|base| base == later.base) => found.lines.extend(later),
             Some(_) => {}
             None if found.lines.text.is_empty() => {}
-            None => {
-                found.used.extend(std::iter::from_fn(|| Chunk::take(&mut entry)).map(|chunk| chunk.topic_id))
-            }
+            None => found.used.extend(Chunk::all(entry).map(|chunk| chunk.topic_id)),
         }
     };
 

@@ -38,6 +38,7 @@ use crate::files::manifest::Condition;
 use crate::files::state::LogState;
 use crate::inspect::read_only::remains::Pattern;
 use crate::kafka::topic_name::parse_dir_name;
+use crate::own_files::parent_of;
 
 /// The order in which the writes of a running writer complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,8 +118,7 @@ fn is_active(backend: &dyn Backend, path: &Path) -> bool {
     };
     let Some(own) = path.file_name().and_then(base) else { return false };
 
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let entries = backend.names().list_names(folder);
+    let entries = backend.names().list_names(parent_of(path));
     entries.is_ok_and(|entries| entries.iter().all(|entry| base(&entry.name) <= Some(own)))
 }
 

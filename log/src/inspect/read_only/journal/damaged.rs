@@ -48,9 +48,9 @@ impl DamagedFrames {
     }
 
     /// Adds a lost entry to the latest frame.
-    pub(crate) fn add_entry(&mut self, mut entry: &[u8]) {
+    pub(crate) fn add_entry(&mut self, entry: &[u8]) {
         let frame = self.0.last_mut().expect("a lost entry follows its damage");
-        while let Some(chunk) = Chunk::take(&mut entry) {
+        for chunk in Chunk::all(entry) {
             let contents = frame.contents.get_or_insert_default();
             let hidden = contents.entry((chunk.topic_id, chunk.partition)).or_default();
             match chunk.kind {

@@ -33,7 +33,7 @@ impl Stamp {
         self.0.is_some()
     }
 
-    pub(super) fn stat(&self) -> Option<Stat> {
+    pub(crate) fn stat(&self) -> Option<Stat> {
         self.0
     }
 
