@@ -31,7 +31,7 @@ pub enum ReadEvent<'a> {
     Warning(ReadWarning),
 }
 
-/// Creates a [`ReadEvent::Batch`] for a reader in another crate.
+/// Creates a [`ReadEvent::Batch`], which a reader in another crate cannot do directly.
 pub fn batch_event<'a>(batch: Batch<'a>, from: Offset, path: &'a Path, position: u64) -> ReadEvent<'a> {
     ReadEvent::Batch { batch, from, path, position }
 }

@@ -11,7 +11,7 @@ use kseg_io_backends::{Backend, IoError};
 
 use super::cache::ReadCache;
 use super::cursor::Cursor;
-use super::event::{ReadError, ReadEvent, ReadWarning, Result};
+use super::event::{ReadError, ReadEvent, ReadWarning, Result, batch_event};
 use super::history::History;
 use super::intact::{Evidence, Intact};
 use super::layout::{CHANGE_RETRIES, Layout, SegmentFile};
@@ -393,25 +393,16 @@ impl LogReader {
 
     /// Consumes the batch at the cursor, or the next warning if there is no `header`.
     fn take(&mut self, header: Option<BatchHeader>) -> Result<Option<ReadEvent<'_>>> {
-        if let Some(header) = header {
-            self.make_durable(header.next_offset())?;
-        }
-
-        if let (Some(header), Some(loaded)) = (header, &mut self.journalled) {
-            let from = std::mem::replace(&mut self.next, header.next_offset());
-            self.gap_start = None;
-            return Ok(loaded.take().map(|(batch, path, position)| ReadEvent::Batch {
-                batch,
-                from,
-                path,
-                position,
-            }));
-        }
-        let (Some(header), Some(cursor)) = (header, &mut self.cursor) else {
-            return Ok(self.warnings.pop_front().map(ReadEvent::Warning));
-        };
+        let Some(header) = header else { return Ok(self.warnings.pop_front().map(ReadEvent::Warning)) };
+        self.make_durable(header.next_offset())?;
         let from = std::mem::replace(&mut self.next, header.next_offset());
         self.gap_start = None;
+
+        if let Some(loaded) = &mut self.journalled {
+            return Ok(loaded.take().map(|(batch, path, position)| batch_event(batch, from, path, position)));
+        }
+
+        let cursor = self.cursor.as_mut().expect("the header is from the journal or the cursor");
         self.last_in_segment = Some(header.last_offset());
         self.has_read = true;
         self.history.push(header, cursor);
