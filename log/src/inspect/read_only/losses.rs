@@ -48,19 +48,30 @@ pub struct Loss {
     pub kind: LossKind,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LossKind {
+    #[error("the folder is missing")]
     Folder,
+    #[error("the segment is missing")]
     Segment,
+    #[error("the segment ends before its durable records")]
     SegmentEnd,
+    #[error("the journal is missing, damaged or an older copy, so acknowledged records may be lost")]
     Journal,
     /// The manifest of a store that was not closed and has no journal. Only it could show that no journal is missing.
+    #[error(
+        "the manifest of a crashed store is missing, damaged or an older copy, and there is no journal, so \
+         acknowledged records may be lost"
+    )]
     Manifest,
     /// The folder has this id in place of its topic's, so the journal seems to have no records for it.
+    #[error("the id {0} is not that of the topic")]
     TopicId(Uuid),
     /// The folder is back, and its pending file is still in the data directory.
+    #[error("journalled records wait in this file until the store is opened")]
     Pending,
     /// The entry of the named topic.
+    #[error("the entry of topic {0} is missing, or was not written by the store")]
     Topic(String),
 }
 
@@ -72,25 +83,7 @@ impl Loss {
 
     /// Describes the loss without its path and offsets.
     pub fn cause(&self) -> String {
-        match &self.kind {
-            LossKind::Folder => "the folder is missing".to_owned(),
-            LossKind::Segment => "the segment is missing".to_owned(),
-            LossKind::SegmentEnd => "the segment ends before its durable records".to_owned(),
-            LossKind::Pending => "journalled records wait in this file until the store is opened".to_owned(),
-            LossKind::TopicId(found) => format!("the id {found} is not that of the topic"),
-            LossKind::Journal => {
-                "the journal is missing, damaged or an older copy, so acknowledged records may be lost"
-                    .to_owned()
-            }
-            LossKind::Manifest => {
-                "the manifest of a crashed store is missing, damaged or an older copy, and there is no journal, so \
-                 acknowledged records may be lost"
-                    .to_owned()
-            }
-            LossKind::Topic(name) => {
-                format!("the entry of topic {name} is missing, or was not written by the store")
-            }
-        }
+        self.kind.to_string()
     }
 }
 
