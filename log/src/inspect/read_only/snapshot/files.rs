@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,6 +21,7 @@ use kseg_journal::internal::{Ending, FILE_NAMES, ending};
 use super::rules::with_prefix;
 use super::{LOADS, Stamp};
 use crate::error::Result;
+use crate::error::copy::copy_of;
 use crate::file_limits;
 use crate::files::config::topic_changes::ChangeLog;
 use crate::files::config::topic_lines::TopicLines;
@@ -103,14 +104,10 @@ impl<Item, Parsed> Loaded<Item, Parsed> {
 
     /// Returns the contents, or `None` if the path does not exist.
     pub(super) fn get(&self) -> Result<Option<&[Item]>, IoError> {
-        let error = match &self.contents {
-            Ok(contents) => return Ok(contents.as_deref().map(Vec::as_slice)),
-            Err(error) => error,
-        };
-
-        let number = error.io_error().raw_os_error().map(io::Error::from_raw_os_error);
-        let cause = number.unwrap_or_else(|| io::Error::new(error.kind(), error.io_error().to_string()));
-        Err(IoError::new(error.op(), error.path(), cause))
+        match &self.contents {
+            Ok(contents) => Ok(contents.as_deref().map(Vec::as_slice)),
+            Err(error) => Err(copy_of(error)),
+        }
     }
 
     /// Parses valid contents once. Invalid ones are parsed again for their error.
