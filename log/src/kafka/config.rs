@@ -437,10 +437,14 @@ macro_rules! key_table {
 }
 use key_table;
 
-/// Works like [`key_table`] for topic keys, and also generates their printing and comparison.
+/// Works like [`key_table`] for topic keys, and also generates their printing and comparison. A key can be followed by its
+/// broker synonyms in brackets.
 macro_rules! topic_keys {
-    ($($key:literal => $field:ident = $default:expr $(, $check:ident $limits:tt)?;)*) => {
+    ($($key:literal $([$($synonym:literal),*])? => $field:ident = $default:expr $(, $check:ident $limits:tt)?;)*) => {
         key_table! { LogConfig { marks } $($key => $field = $default $(, $check $limits)?;)* }
+
+        /// Topic keys and their broker synonyms in order of precedence.
+        const SYNONYMS: &[(&str, &[&str])] = &[$(($key, &[$($($synonym),*)?])),*];
 
         impl LogConfig {
             /// The names of all keys, in the order of Kafka's documentation.
@@ -478,43 +482,47 @@ fn read<T: Value>(key: &str, value: &str) -> Result<T, ConfigError> {
 }
 
 topic_keys! {
-    "segment.bytes" => segment_bytes = 1024 * 1024 * 1024, at_least(1024 * 1024);
+    "segment.bytes" ["log.segment.bytes"] => segment_bytes = 1024 * 1024 * 1024, at_least(1024 * 1024);
     "internal.segment.bytes" => internal_segment_bytes = None;
-    "segment.ms" => segment_ms = 7 * 24 * 60 * 60 * 1000, at_least(1);
-    "segment.jitter.ms" => segment_jitter_ms = 0, at_least(0);
-    "segment.index.bytes" => segment_index_bytes = 10 * 1024 * 1024, at_least(12);
-    "index.interval.bytes" => index_interval_bytes = 4096, at_least(0);
-    "flush.messages" => flush_messages = i64::MAX, at_least(1);
-    "flush.ms" => flush_ms = i64::MAX, at_least(0);
-    "retention.bytes" => retention_bytes = LogConfig::UNSET;
-    "retention.ms" => retention_ms = LogConfig::UNSET, unset_or_at_least(-1);
-    "cleanup.policy" => cleanup_policy = CleanupPolicy::DELETE;
-    "delete.retention.ms" => delete_retention_ms = 24 * 60 * 60 * 1000, at_least(0);
-    "min.compaction.lag.ms" => min_compaction_lag_ms = 0, at_least(0);
-    "max.compaction.lag.ms" => max_compaction_lag_ms = i64::MAX, at_least(1);
-    "min.cleanable.dirty.ratio" => min_cleanable_dirty_ratio = 0.5, fraction();
-    "file.delete.delay.ms" => file_delete_delay_ms = 60_000, at_least(0);
-    "max.message.bytes" => max_message_bytes = 1024 * 1024 + 12, at_least(0);
-    "compression.type" => compression_type = CompressionType::Producer;
-    "compression.gzip.level" => compression_gzip_level = -1, gzip_level();
-    "compression.lz4.level" => compression_lz4_level = 9, between(1, 17);
-    "compression.zstd.level" => compression_zstd_level = 3, between(-131_072, 22);
-    "preallocate" => preallocate = false;
-    "message.timestamp.type" => message_timestamp_type = TimestampType::CreateTime;
-    "message.timestamp.before.max.ms" => message_timestamp_before_max_ms = i64::MAX, at_least(0);
-    "message.timestamp.after.max.ms" => message_timestamp_after_max_ms = FUTURE_LIMIT_MS, at_least(0);
-    "min.insync.replicas" => min_insync_replicas = 1, at_least(1);
-    "unclean.leader.election.enable" => unclean_leader_election_enable = false;
+    "segment.ms" ["log.roll.ms", "log.roll.hours"] => segment_ms = 7 * 24 * 60 * 60 * 1000, at_least(1);
+    "segment.jitter.ms" ["log.roll.jitter.ms", "log.roll.jitter.hours"] => segment_jitter_ms = 0, at_least(0);
+    "segment.index.bytes" ["log.index.size.max.bytes"] => segment_index_bytes = 10 * 1024 * 1024, at_least(12);
+    "index.interval.bytes" ["log.index.interval.bytes"] => index_interval_bytes = 4096, at_least(0);
+    "flush.messages" ["log.flush.interval.messages"] => flush_messages = i64::MAX, at_least(1);
+    "flush.ms" ["log.flush.interval.ms", "log.flush.scheduler.interval.ms"] => flush_ms = i64::MAX, at_least(0);
+    "retention.bytes" ["log.retention.bytes"] => retention_bytes = LogConfig::UNSET;
+    "retention.ms" ["log.retention.ms", "log.retention.minutes", "log.retention.hours"]
+        => retention_ms = LogConfig::UNSET, unset_or_at_least(-1);
+    "cleanup.policy" ["log.cleanup.policy"] => cleanup_policy = CleanupPolicy::DELETE;
+    "delete.retention.ms" ["log.cleaner.delete.retention.ms"] => delete_retention_ms = 24 * 60 * 60 * 1000, at_least(0);
+    "min.compaction.lag.ms" ["log.cleaner.min.compaction.lag.ms"] => min_compaction_lag_ms = 0, at_least(0);
+    "max.compaction.lag.ms" ["log.cleaner.max.compaction.lag.ms"] => max_compaction_lag_ms = i64::MAX, at_least(1);
+    "min.cleanable.dirty.ratio" ["log.cleaner.min.cleanable.ratio"] => min_cleanable_dirty_ratio = 0.5, fraction();
+    "file.delete.delay.ms" ["log.segment.delete.delay.ms"] => file_delete_delay_ms = 60_000, at_least(0);
+    "max.message.bytes" ["message.max.bytes"] => max_message_bytes = 1024 * 1024 + 12, at_least(0);
+    "compression.type" ["compression.type"] => compression_type = CompressionType::Producer;
+    "compression.gzip.level" ["compression.gzip.level"] => compression_gzip_level = -1, gzip_level();
+    "compression.lz4.level" ["compression.lz4.level"] => compression_lz4_level = 9, between(1, 17);
+    "compression.zstd.level" ["compression.zstd.level"] => compression_zstd_level = 3, between(-131_072, 22);
+    "preallocate" ["log.preallocate"] => preallocate = false;
+    "message.timestamp.type" ["log.message.timestamp.type"] => message_timestamp_type = TimestampType::CreateTime;
+    "message.timestamp.before.max.ms" ["log.message.timestamp.before.max.ms"]
+        => message_timestamp_before_max_ms = i64::MAX, at_least(0);
+    "message.timestamp.after.max.ms" ["log.message.timestamp.after.max.ms"]
+        => message_timestamp_after_max_ms = FUTURE_LIMIT_MS, at_least(0);
+    "min.insync.replicas" ["min.insync.replicas"] => min_insync_replicas = 1, at_least(1);
+    "unclean.leader.election.enable" ["unclean.leader.election.enable"] => unclean_leader_election_enable = false;
     "remote.storage.enable" => remote_storage_enable = false;
-    "local.retention.ms" => local_retention_ms = -2, at_least(-2);
-    "local.retention.bytes" => local_retention_bytes = -2, at_least(-2);
+    "local.retention.ms" ["log.local.retention.ms"] => local_retention_ms = -2, at_least(-2);
+    "local.retention.bytes" ["log.local.retention.bytes"] => local_retention_bytes = -2, at_least(-2);
     "remote.log.copy.disable" => remote_log_copy_disable = false;
     "remote.log.delete.on.disable" => remote_log_delete_on_disable = false;
     "leader.replication.throttled.replicas" => leader_replication_throttled_replicas = Default::default();
     "follower.replication.throttled.replicas" => follower_replication_throttled_replicas = Default::default();
-    "max.decompressed.message.bytes" => max_decompressed_message_bytes = RECORD_SIZE_MAX, between(1, RECORD_SIZE_MAX);
-    "remote.copy.lag.ms" => remote_copy_lag_ms = 0, at_least(-1);
-    "remote.copy.lag.bytes" => remote_copy_lag_bytes = -1, at_least(-1);
+    "max.decompressed.message.bytes" ["max.decompressed.message.bytes"]
+        => max_decompressed_message_bytes = RECORD_SIZE_MAX, between(1, RECORD_SIZE_MAX);
+    "remote.copy.lag.ms" ["log.remote.copy.lag.ms"] => remote_copy_lag_ms = 0, at_least(-1);
+    "remote.copy.lag.bytes" ["log.remote.copy.lag.bytes"] => remote_copy_lag_bytes = -1, at_least(-1);
     "errors.deadletterqueue.group.enable" => errors_deadletterqueue_group_enable = false;
 }
 

@@ -1,7 +1,9 @@
 //! Broker-level configuration: data directory settings and topic defaults.
 
+use std::collections::BTreeMap;
+
 use super::resolved::Settings;
-use super::{ConfigError, LogConfig, at_least, key_table, read};
+use super::{ConfigError, LogConfig, SYNONYMS, at_least, key_table, read};
 use crate::extensible::Extensible;
 
 /// The configuration of a data directory, using Kafka's broker keys.
@@ -63,54 +65,20 @@ key_table! {
     "transaction.partition.verification.enable" => transaction_partition_verification_enable = true;
 }
 
-/// Topic keys and their broker synonyms in order of precedence, each with the factor that converts it to the
-/// topic key's unit.
-const SYNONYMS: &[(&str, &[(&str, i64)])] = &[
-    ("segment.bytes", &[("log.segment.bytes", 1)]),
-    ("segment.ms", &[("log.roll.ms", 1), ("log.roll.hours", HOUR_MS)]),
-    ("segment.jitter.ms", &[("log.roll.jitter.ms", 1), ("log.roll.jitter.hours", HOUR_MS)]),
-    ("segment.index.bytes", &[("log.index.size.max.bytes", 1)]),
-    ("index.interval.bytes", &[("log.index.interval.bytes", 1)]),
-    ("flush.messages", &[("log.flush.interval.messages", 1)]),
-    ("flush.ms", &[("log.flush.interval.ms", 1), ("log.flush.scheduler.interval.ms", 1)]),
-    ("retention.bytes", &[("log.retention.bytes", 1)]),
-    (
-        "retention.ms",
-        &[("log.retention.ms", 1), ("log.retention.minutes", 60_000), ("log.retention.hours", HOUR_MS)],
-    ),
-    ("cleanup.policy", &[("log.cleanup.policy", 1)]),
-    ("delete.retention.ms", &[("log.cleaner.delete.retention.ms", 1)]),
-    ("min.compaction.lag.ms", &[("log.cleaner.min.compaction.lag.ms", 1)]),
-    ("max.compaction.lag.ms", &[("log.cleaner.max.compaction.lag.ms", 1)]),
-    ("min.cleanable.dirty.ratio", &[("log.cleaner.min.cleanable.ratio", 1)]),
-    ("file.delete.delay.ms", &[("log.segment.delete.delay.ms", 1)]),
-    ("max.message.bytes", &[("message.max.bytes", 1)]),
-    ("compression.type", &[("compression.type", 1)]),
-    ("compression.gzip.level", &[("compression.gzip.level", 1)]),
-    ("compression.lz4.level", &[("compression.lz4.level", 1)]),
-    ("compression.zstd.level", &[("compression.zstd.level", 1)]),
-    ("preallocate", &[("log.preallocate", 1)]),
-    ("message.timestamp.type", &[("log.message.timestamp.type", 1)]),
-    ("message.timestamp.before.max.ms", &[("log.message.timestamp.before.max.ms", 1)]),
-    ("message.timestamp.after.max.ms", &[("log.message.timestamp.after.max.ms", 1)]),
-    ("min.insync.replicas", &[("min.insync.replicas", 1)]),
-    ("unclean.leader.election.enable", &[("unclean.leader.election.enable", 1)]),
-    ("local.retention.ms", &[("log.local.retention.ms", 1)]),
-    ("local.retention.bytes", &[("log.local.retention.bytes", 1)]),
-    ("max.decompressed.message.bytes", &[("max.decompressed.message.bytes", 1)]),
-    ("remote.copy.lag.ms", &[("log.remote.copy.lag.ms", 1)]),
-    ("remote.copy.lag.bytes", &[("log.remote.copy.lag.bytes", 1)]),
-];
-
-const HOUR_MS: i64 = 60 * 60 * 1000;
+/// Returns the factor that converts the value of a broker's `synonym` to the topic key's unit.
+fn unit_of(synonym: &str) -> i64 {
+    match synonym.rsplit('.').next() {
+        Some("hours") => 60 * 60 * 1000,
+        Some("minutes") => 60 * 1000,
+        _ => 1,
+    }
+}
 
 /// Returns a hint that names the topic key, if `key` is a broker's synonym for one.
 pub(super) fn topic_key_hint(key: &str) -> Option<String> {
-    SYNONYMS.iter().find_map(|(topic_key, synonyms)| {
-        let (_, factor) = synonyms.iter().find(|(synonym, _)| *synonym == key)?;
-        let unit = if *factor == 1 { "" } else { ", in milliseconds" };
-        Some(format!("it is a broker setting, and the topic setting is {topic_key}{unit}"))
-    })
+    let (topic_key, _) = SYNONYMS.iter().find(|(_, synonyms)| synonyms.contains(&key))?;
+    let unit = if unit_of(key) == 1 { "" } else { ", in milliseconds" };
+    Some(format!("it is a broker setting, and the topic setting is {topic_key}{unit}"))
 }
 
 impl BrokerConfig {
@@ -126,37 +94,24 @@ impl BrokerConfig {
         pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<BrokerConfig, ConfigError> {
         let mut config = BrokerConfig::default();
-        let mut given: Vec<(&str, &str)> = Vec::new();
+        let mut given = BTreeMap::new();
         for (key, value) in pairs {
             let own = config.parse_field(key, value)?;
-            if !own && !Self::is_synonym(key) {
+            if !own && topic_key_hint(key).is_none() {
                 return Err(ConfigError::UnknownKey {
                     key: key.to_owned(),
                     value: value.to_owned(),
                     allowed: "not a broker setting used by log storage".to_owned(),
                 });
             }
-            given.push((key, value));
+            given.insert(key, value);
         }
 
-        let mut names = Vec::new();
-        for (topic_key, synonyms) in SYNONYMS {
-            // Use the last value of the highest-precedence synonym.
-            let chosen = synonyms.iter().find_map(|(name, unit)| {
-                given.iter().rev().find(|(key, _)| key == name).map(|(_, value)| (*name, *unit, *value))
-            });
-            if let Some((name, unit, value)) = chosen {
-                config.set_topic_default(topic_key, name, unit, value)?;
-                names.push((*topic_key, name));
-            }
-        }
+        let names = config.set_topic_defaults(|name| given.get(name).copied())?;
         config.check_ranges()?;
-        config.topic_defaults.validate().map_err(|error| {
-            let name = names.iter().find(|(topic_key, _)| *topic_key == error.key()).map(|(_, name)| *name);
-            match name {
-                Some(name) => error.renamed(name),
-                None => error,
-            }
+        config.topic_defaults.validate().map_err(|error| match names.get(error.key()) {
+            Some(name) => error.renamed(name),
+            None => error,
         })?;
         Ok(config)
     }
@@ -170,13 +125,23 @@ impl BrokerConfig {
         self.topic_defaults.validate()
     }
 
-    fn set_topic_default(
+    /// Sets each topic default from its highest-precedence synonym that has a value. Returns those synonyms by topic key.
+    fn set_topic_defaults<'a>(
         &mut self,
-        topic_key: &str,
-        name: &str,
-        unit: i64,
-        value: &str,
-    ) -> Result<(), ConfigError> {
+        value_of: impl Fn(&str) -> Option<&'a str>,
+    ) -> Result<BTreeMap<&'static str, &'static str>, ConfigError> {
+        let mut names = BTreeMap::new();
+        for &(topic_key, synonyms) in SYNONYMS {
+            if let Some((name, value)) = synonyms.iter().find_map(|&name| Some((name, value_of(name)?))) {
+                self.set_topic_default(topic_key, name, value)?;
+                names.insert(topic_key, name);
+            }
+        }
+        Ok(names)
+    }
+
+    fn set_topic_default(&mut self, topic_key: &str, name: &str, value: &str) -> Result<(), ConfigError> {
+        let unit = unit_of(name);
         if topic_key == "retention.ms" {
             let given: i64 = read(name, value)?;
             if given == 0 {
@@ -196,16 +161,7 @@ impl BrokerConfig {
     /// Translates a broker's properties to topic keys. Unrelated properties are ignored.
     pub(super) fn topic_settings(properties: &Settings) -> Result<Settings, ConfigError> {
         let mut config = BrokerConfig::default();
-        for &(key, synonyms) in SYNONYMS {
-            let found = synonyms.iter().find_map(|&(name, unit)| Some((name, unit, properties.get(name)?)));
-            if let Some((name, unit, value)) = found {
-                config.set_topic_default(key, name, unit, value.trim())?;
-            }
-        }
+        config.set_topic_defaults(|name| properties.get(name).map(|value| value.trim()))?;
         Ok(config.topic_defaults.explicit_settings())
-    }
-
-    fn is_synonym(key: &str) -> bool {
-        SYNONYMS.iter().any(|(_, names)| names.iter().any(|(name, _)| *name == key))
     }
 }
