@@ -206,6 +206,6 @@ impl BrokerSources {
     }
 }
 
-fn invalid(path: &Path, cause: impl ToString) -> Error {
+pub(super) fn invalid(path: &Path, cause: impl ToString) -> Error {
     Error::Metadata { path: path.to_path_buf(), cause: cause.to_string() }
 }

@@ -38,14 +38,7 @@ number!(f64, "a number");
 impl Value for bool {
     const SHAPE: &'static str = "true or false";
     fn read(text: &str) -> Option<Self> {
-        let text = text.trim();
-        if text.eq_ignore_ascii_case("true") {
-            Some(true)
-        } else if text.eq_ignore_ascii_case("false") {
-            Some(false)
-        } else {
-            None
-        }
+        text.trim().to_ascii_lowercase().parse().ok()
     }
     fn print(&self) -> Option<String> {
         Some(self.to_string())
@@ -65,15 +58,10 @@ impl<T: Value> Value for Option<T> {
 impl Value for TimestampType {
     const SHAPE: &'static str = "CreateTime or LogAppendTime";
     fn read(text: &str) -> Option<Self> {
-        match text {
-            "CreateTime" => Some(TimestampType::CreateTime),
-            "LogAppendTime" => Some(TimestampType::LogAppendTime),
-            _ => None,
-        }
+        [TimestampType::CreateTime, TimestampType::LogAppendTime].into_iter().find(|kind| kind.name() == text)
     }
     fn print(&self) -> Option<String> {
-        let name = if *self == TimestampType::LogAppendTime { "LogAppendTime" } else { "CreateTime" };
-        Some(name.to_owned())
+        Some(self.to_string())
     }
 }
 

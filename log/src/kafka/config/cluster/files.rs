@@ -14,6 +14,7 @@ use kseg_io_backends::{Backend, Kind, OpenHow, RawFile};
 
 use super::image::{Image, ImageBuilder};
 use crate::error::{Error, Result};
+use crate::kafka::config::sources::invalid;
 
 /// Twice the 8 MiB batch limit of Kafka's Raft client.
 const MAX_BATCH_BYTES: usize = 16 << 20;
@@ -315,8 +316,4 @@ fn split_offset(name: &str) -> Option<(i64, &str)> {
 /// Parses the `-<epoch>.checkpoint` suffix of a metadata snapshot.
 fn snapshot_epoch(suffix: &str) -> Option<LeaderEpoch> {
     suffix.strip_prefix('-')?.strip_suffix(".checkpoint")?.parse().ok().map(LeaderEpoch::new)
-}
-
-fn invalid(path: &Path, cause: impl Into<String>) -> Error {
-    Error::Metadata { path: path.to_path_buf(), cause: cause.into() }
 }
