@@ -146,7 +146,7 @@ pub enum Error {
         log_end: Offset,
     },
     /// This topic does not allow the call, such as deleting records by offset.
-    #[error("{dir}: {}", reason.message())]
+    #[error("{dir}: {reason}")]
     Policy {
         /// The partition's directory.
         dir: PathBuf,
@@ -442,35 +442,26 @@ pub(crate) fn refuse_newer(path: &Path, bytes: &[u8]) -> Result<()> {
 }
 
 /// The reason a topic does not allow appending, deleting records or changing its history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PolicyReason {
     /// The topic's `cleanup.policy` is `compact` without `delete`.
+    #[error(
+        "records cannot be deleted by offset: cleanup.policy is compact; it must include delete or be empty"
+    )]
     CompactOnly,
     /// The topic is a Kafka internal topic.
+    #[error("records cannot be deleted by offset: this is a Kafka internal topic")]
     InternalTopic,
     /// The topic uses tiered storage, and the change would orphan or delete its remote segments.
+    #[error(
+        "cannot change the history of a topic in tiered storage; let the broker do it, \
+         or provide the metadata log if the topic is not tiered"
+    )]
     Tiered,
     /// A client tried to append to an internal topic of Kafka or of a store.
+    #[error("append rejected: a client cannot write to an internal topic")]
     InternalAppend,
-}
-
-impl PolicyReason {
-    fn message(self) -> &'static str {
-        match self {
-            PolicyReason::CompactOnly => {
-                "records cannot be deleted by offset: cleanup.policy is compact; it must include delete or be empty"
-            }
-            PolicyReason::InternalTopic => {
-                "records cannot be deleted by offset: this is a Kafka internal topic"
-            }
-            PolicyReason::InternalAppend => "append rejected: a client cannot write to an internal topic",
-            PolicyReason::Tiered => {
-                "cannot change the history of a topic in tiered storage; let the broker do it, \
-                 or provide the metadata log if the topic is not tiered"
-            }
-        }
-    }
 }
 
 /// The cause of a backend call's failure after its log was closed.

@@ -1,7 +1,5 @@
 //! Errors for topic names, partition directory names and topic operations.
 
-use std::fmt;
-
 use crate::error::debug_as_message;
 
 /// The maximum topic name length in characters. Leaves room for the partition number in a directory name.
@@ -79,19 +77,23 @@ impl TopicNameError {
 }
 
 /// The reason a request to create, alter or delete a topic was rejected.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopicProblem {
     /// The topic already exists.
+    #[error("already exists")]
     Exists,
     /// The topic does not exist.
+    #[error("there is no such topic")]
     Unknown,
     /// The name equals that of an existing topic when `.` and `_` are treated as the same character.
+    #[error("the name collides with topic {with} ('.' and '_' are equivalent)")]
     Collides {
         /// The other topic.
         with: String,
     },
     /// The partition count is below 1, or is not an increase for an existing topic.
+    #[error("{asked} partitions: expected at least {at_least}")]
     Partitions {
         /// The requested partition count.
         asked: i32,
@@ -99,11 +101,13 @@ pub enum TopicProblem {
         at_least: i32,
     },
     /// The configuration key to remove is not set on the topic.
+    #[error("cannot remove {key} because it is not set")]
     NoSuchKey {
         /// The key.
         key: String,
     },
     /// An error has interrupted the deletion of a topic with this name.
+    #[error("its deletion is unfinished; delete the topic again")]
     Deleting,
 }
 
@@ -115,23 +119,6 @@ impl TopicProblem {
             TopicProblem::Collides { .. } => "InvalidTopicException",
             TopicProblem::Partitions { .. } => "InvalidPartitionsException",
             TopicProblem::NoSuchKey { .. } => "InvalidConfigurationException",
-        }
-    }
-}
-
-impl fmt::Display for TopicProblem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TopicProblem::Exists => f.write_str("already exists"),
-            TopicProblem::Unknown => f.write_str("there is no such topic"),
-            TopicProblem::Deleting => f.write_str("its deletion is unfinished; delete the topic again"),
-            TopicProblem::Collides { with } => {
-                write!(f, "the name collides with topic {with} ('.' and '_' are equivalent)")
-            }
-            TopicProblem::Partitions { asked, at_least } => {
-                write!(f, "{asked} partitions: expected at least {at_least}")
-            }
-            TopicProblem::NoSuchKey { key } => write!(f, "cannot remove {key} because it is not set"),
         }
     }
 }

@@ -10,7 +10,8 @@ use crate::runtime::clock::Clock;
 use crate::sync::Mutex;
 
 /// An error from a background task.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{task}: {error}")]
 #[non_exhaustive]
 pub struct BackgroundError {
     /// The name of the task, such as `flush-log`, `delete-file`, `delete-producer-snapshot` or
@@ -46,12 +47,6 @@ impl Reportable for Error {
 impl<T: Reportable> Reportable for &T {
     fn class(&self) -> ErrorClass {
         T::class(self)
-    }
-}
-
-impl fmt::Display for BackgroundError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.task, self.error)
     }
 }
 
