@@ -9,6 +9,8 @@
 use kseg_format::checkpoint::EpochEntry;
 use kseg_format::{LeaderEpoch, Offset};
 
+use crate::error::{Error, Result};
+
 /// The largest number of leader elections that is believed to have happened without a checkpoint entry.
 pub const EPOCH_JUMP_MAX: i32 = 10_000;
 
@@ -37,10 +39,8 @@ impl LeaderEpochCache {
     /// conflicting earlier ones.
     ///
     /// # Errors
-    /// [`LeaderEpochError`] for a negative epoch or offset.
-    pub(crate) fn from_entries(
-        entries: impl IntoIterator<Item = EpochEntry>,
-    ) -> Result<LeaderEpochCache, LeaderEpochError> {
+    /// [`Error::InvalidArgument`] for a negative epoch or offset.
+    pub(crate) fn from_entries(entries: impl IntoIterator<Item = EpochEntry>) -> Result<LeaderEpochCache> {
         let mut cache = LeaderEpochCache::new();
         for entry in entries {
             cache.assign(entry.epoch, entry.start_offset)?;
@@ -54,14 +54,13 @@ impl LeaderEpochCache {
     /// removes entries with an equal or higher epoch or start offset.
     ///
     /// # Errors
-    /// [`LeaderEpochError`] on a negative epoch or offset; nothing is changed.
-    pub(crate) fn assign(
-        &mut self,
-        epoch: LeaderEpoch,
-        start_offset: Offset,
-    ) -> Result<bool, LeaderEpochError> {
+    /// [`Error::InvalidArgument`] on a negative epoch or offset; nothing is changed.
+    pub(crate) fn assign(&mut self, epoch: LeaderEpoch, start_offset: Offset) -> Result<bool> {
         if epoch.get() < 0 || start_offset.get() < 0 {
-            return Err(LeaderEpochError { epoch, start_offset });
+            let what = format!(
+                "invalid leader epoch {epoch} with start offset {start_offset}: neither may be negative"
+            );
+            return Err(Error::InvalidArgument { what });
         }
         if self.knows(epoch, start_offset) {
             return Ok(false);
@@ -153,20 +152,6 @@ impl LeaderEpochCache {
         self.entries.truncate(kept);
         removed
     }
-}
-
-/// An error for a negative leader epoch or start offset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "invalid leader epoch {} with start offset {}: neither may be negative",
-    epoch.get(),
-    start_offset.get()
-)]
-pub(crate) struct LeaderEpochError {
-    /// The epoch.
-    pub epoch: LeaderEpoch,
-    /// The start offset.
-    pub start_offset: Offset,
 }
 
 #[cfg(test)]

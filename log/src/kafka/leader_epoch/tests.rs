@@ -143,9 +143,9 @@ fn truncating_both_ends_keeps_the_middle() {
 #[test]
 fn only_a_new_assignment_writes_the_file() {
     let mut epochs = LeaderEpochCache::new();
-    assert_eq!(epochs.assign(epoch(2), offset(6)), Ok(true));
-    assert_eq!(epochs.assign(epoch(2), offset(9)), Ok(false));
-    assert_eq!(epochs.assign(epoch(2), offset(5)), Ok(true));
+    assert!(epochs.assign(epoch(2), offset(6)).unwrap());
+    assert!(!epochs.assign(epoch(2), offset(9)).unwrap());
+    assert!(epochs.assign(epoch(2), offset(5)).unwrap());
     let before = epochs.clone();
     for (e, o) in [(-1, 7), (3, -1)] {
         assert!(epochs.assign(epoch(e), offset(o)).is_err());

@@ -309,8 +309,7 @@ impl Inner {
             self.check_not_tiered()?;
         }
 
-        let changed = self.epochs.write().assign(epoch, offset);
-        changed.map_err(|e| Error::InvalidArgument { what: e.to_string() })
+        self.epochs.write().assign(epoch, offset)
     }
 
     pub(crate) fn assign_epoch(&self, writer: &mut Writer, epoch: LeaderEpoch, offset: Offset) -> Result<()> {
