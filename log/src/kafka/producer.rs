@@ -33,7 +33,7 @@ pub(crate) use entry::ProducerEntry;
 use id_map::IdMap;
 pub use snapshots::DiscardedSnapshot;
 pub(crate) use snapshots::SnapshotStore;
-pub(crate) use update::{BatchEffect, ProducerUpdate};
+pub(crate) use update::ProducerUpdate;
 pub use update::{EndMarker, TransactionVersion};
 use verification::Verification;
 pub use verification::{TransactionRequest, VerificationGuard};
@@ -110,7 +110,7 @@ impl ProducerState {
     /// Returns all producers, sorted by ID.
     pub(crate) fn producers(&self) -> Vec<&ProducerEntry> {
         let mut entries: Vec<&ProducerEntry> = self.producers.values().collect();
-        entries.sort_unstable_by_key(|entry| entry.id());
+        entries.sort_unstable_by_key(|entry| entry.id);
         entries
     }
 
@@ -133,17 +133,15 @@ impl ProducerState {
         for copy in update.copies {
             self.empty_since = None;
             if copy.settles_verification && !self.verifications.is_empty() {
-                self.verifications.remove(&copy.entry.id());
+                self.verifications.remove(&copy.entry.id);
             }
             for start in copy.started {
                 self.ongoing.insert(start.offset, start);
             }
-            match self.producers.entry(copy.entry.id()) {
-                std::collections::hash_map::Entry::Occupied(mut known) => known.get_mut().merge(copy.entry),
-                std::collections::hash_map::Entry::Vacant(free) => {
-                    free.insert(copy.entry);
-                }
-            }
+            self.producers
+                .entry(copy.entry.id)
+                .and_modify(|known| known.merge(&copy.entry))
+                .or_insert(copy.entry);
         }
         update.completed
     }
@@ -274,7 +272,7 @@ impl ProducerState {
             self.ongoing.insert(offset, TransactionStart { offset, position: None, ..begun });
         }
         if let Some(entry) = self.producers.get_mut(&begun.producer) {
-            entry.set_transaction_start(later);
+            entry.transaction_start = later;
         }
     }
 

@@ -20,8 +20,8 @@ use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::snapshot_files::Snapshots;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::kafka::producer::{
-    BatchEffect, CompletedTransaction, EndMarker, ProducerBatch, ProducerState, ProducerUpdate,
-    TransactionRequest, TransactionVersion, VerificationGuard,
+    CompletedTransaction, EndMarker, ProducerBatch, ProducerState, ProducerUpdate, TransactionRequest,
+    TransactionVersion, VerificationGuard,
 };
 use crate::runtime::random::random;
 use crate::sync::Ordering;
@@ -182,9 +182,8 @@ impl Inner {
             let marker = marker_of(&batch).map_err(decode)?;
             let place = LogPosition { position: place.position + at as u64, ..place };
             let effect = update.append_batch(&writer.producers, batch.header(), marker.as_ref(), Some(place));
-            match effect.map_err(|source| Error::Producer { dir: self.dir.clone(), source })? {
-                BatchEffect::Duplicate(batch) => return Ok(ProducerCheck::Duplicate(batch)),
-                BatchEffect::Nothing | BatchEffect::Data | BatchEffect::Marker(_) => {}
+            if let Some(batch) = effect.map_err(|source| Error::Producer { dir: self.dir.clone(), source })? {
+                return Ok(ProducerCheck::Duplicate(batch));
             }
         }
         Ok(ProducerCheck::Append(Some(update)))

@@ -174,7 +174,7 @@ impl Log {
         let known = writer.producers.producers().into_iter();
         known
             .map(|p| {
-                (p.id(), LastRecord { data: p.batches().last().map(|b| b.last_offset()), epoch: p.epoch() })
+                (p.id, LastRecord { data: p.batches().last().map(|b| b.last_offset()), epoch: p.epoch() })
             })
             .collect()
     }

@@ -62,11 +62,11 @@ pub struct ProducerInfo {
 impl ProducerInfo {
     fn of(entry: &ProducerEntry) -> ProducerInfo {
         ProducerInfo {
-            id: entry.id(),
+            id: entry.id,
             epoch: kseg_format::ProducerEpoch::to_raw(entry.epoch()),
             coordinator_epoch: entry.coordinator_epoch().unwrap_or(-1),
             last_timestamp: entry.last_timestamp(),
-            transaction_start: entry.transaction_start(),
+            transaction_start: entry.transaction_start,
             batches: entry.batches().to_vec(),
         }
     }

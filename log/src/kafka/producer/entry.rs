@@ -11,21 +11,15 @@ pub(crate) const BATCHES_KEPT: usize = 5;
 /// The metadata of an appended batch, used to detect duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerBatch {
-    last_sequence: i32,
-    offset_delta: i32,
-    last_offset: Offset,
-    timestamp: i64,
+    pub(super) last_sequence: i32,
+    pub(super) offset_delta: i32,
+    pub(super) last_offset: Offset,
+    pub(super) timestamp: i64,
 }
 
 impl ProducerBatch {
-    pub(crate) const fn new(
-        last_sequence: i32,
-        last_offset: Offset,
-        offset_delta: i32,
-        timestamp: i64,
-    ) -> ProducerBatch {
-        ProducerBatch { last_sequence, offset_delta, last_offset, timestamp }
-    }
+    const UNUSED: ProducerBatch =
+        ProducerBatch { last_sequence: -1, offset_delta: 0, last_offset: Offset::ZERO, timestamp: -1 };
 
     /// Returns the first record's sequence number, or `None` for a batch without sequences, such as a
     /// coordinator's.
@@ -66,8 +60,7 @@ struct RecentBatches {
 }
 
 impl RecentBatches {
-    const EMPTY: RecentBatches =
-        RecentBatches { slots: [ProducerBatch::new(-1, Offset::ZERO, 0, -1); BATCHES_KEPT], len: 0 };
+    const EMPTY: RecentBatches = RecentBatches { slots: [ProducerBatch::UNUSED; BATCHES_KEPT], len: 0 };
 
     #[inline]
     fn push(&mut self, batch: ProducerBatch) {
@@ -97,11 +90,13 @@ impl fmt::Debug for RecentBatches {
 /// Source: Kafka `ProducerStateEntry`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ProducerEntry {
-    id: ProducerId,
-    epoch: i16,
-    coordinator_epoch: i32,
+    pub(crate) id: ProducerId,
+    /// The producer's and the coordinator's epoch as they are stored.
+    pub(super) raw_epoch: i16,
+    pub(super) raw_coordinator_epoch: i32,
     last_timestamp: i64,
-    transaction_start: Option<Offset>,
+    /// The first offset of the producer's open transaction, if any.
+    pub(crate) transaction_start: Option<Offset>,
     batches: RecentBatches,
 }
 
@@ -111,15 +106,15 @@ impl From<SnapshotEntry> for ProducerEntry {
         let timestamp = Timestamp::to_raw(snapshot.timestamp);
         let mut entry = ProducerEntry {
             id: snapshot.producer_id,
-            epoch: ProducerEpoch::to_raw(snapshot.producer_epoch),
-            coordinator_epoch: snapshot.coordinator_epoch.unwrap_or(-1),
+            raw_epoch: ProducerEpoch::to_raw(snapshot.producer_epoch),
+            raw_coordinator_epoch: snapshot.coordinator_epoch.unwrap_or(-1),
             last_timestamp: timestamp,
             transaction_start: snapshot.transaction_start,
             batches: RecentBatches::EMPTY,
         };
         if let Some(SnapshotBatch { last_sequence, last_offset, offset_delta }) = snapshot.last_batch {
             let last_sequence = Sequence::to_raw(last_sequence);
-            entry.batches.push(ProducerBatch::new(last_sequence, last_offset, offset_delta, timestamp));
+            entry.batches.push(ProducerBatch { last_sequence, offset_delta, last_offset, timestamp });
         }
         entry
     }
@@ -147,37 +142,27 @@ impl ProducerEntry {
     pub(crate) fn unknown(id: ProducerId) -> ProducerEntry {
         ProducerEntry {
             id,
-            epoch: -1,
-            coordinator_epoch: -1,
+            raw_epoch: -1,
+            raw_coordinator_epoch: -1,
             last_timestamp: -1,
             transaction_start: None,
             batches: RecentBatches::EMPTY,
         }
     }
 
-    /// Returns the producer ID.
-    pub(crate) fn id(&self) -> ProducerId {
-        self.id
-    }
-
     /// Returns the producer epoch, or `None` if no batch or marker has set one.
     pub(crate) fn epoch(&self) -> Option<ProducerEpoch> {
-        ProducerEpoch::from_raw(self.epoch)
+        ProducerEpoch::from_raw(self.raw_epoch)
     }
 
     /// Returns the epoch of the coordinator that wrote the producer's last transaction marker.
     pub(crate) fn coordinator_epoch(&self) -> Option<i32> {
-        (self.coordinator_epoch != -1).then_some(self.coordinator_epoch)
+        (self.raw_coordinator_epoch != -1).then_some(self.raw_coordinator_epoch)
     }
 
     /// Returns the timestamp of the producer's last batch or transaction marker.
     pub(crate) fn last_timestamp(&self) -> Option<Timestamp> {
         Timestamp::from_raw(self.last_timestamp)
-    }
-
-    /// Returns the first offset of the producer's open transaction, if any.
-    pub(crate) fn transaction_start(&self) -> Option<Offset> {
-        self.transaction_start
     }
 
     /// Returns up to five of the producer's most recent batches, oldest first.
@@ -194,7 +179,7 @@ impl ProducerEntry {
     /// Returns the last sequence number of the newest batch.
     #[cfg(test)]
     pub(crate) fn last_sequence(&self) -> Option<Sequence> {
-        Sequence::from_raw(self.raw_last_sequence())
+        self.raw_last_sequence().and_then(Sequence::from_raw)
     }
 
     /// Returns the base offset of the oldest tracked batch.
@@ -211,7 +196,7 @@ impl ProducerEntry {
 
     /// Returns the recent batch with the same producer epoch and sequence range as `header`, if any.
     pub(crate) fn duplicate_of(&self, header: &BatchHeader) -> Option<ProducerBatch> {
-        if ProducerEpoch::to_raw(header.producer_epoch()) != self.epoch {
+        if ProducerEpoch::to_raw(header.producer_epoch()) != self.raw_epoch {
             return None;
         }
         let first = Sequence::to_raw(header.base_sequence());
@@ -226,18 +211,8 @@ impl ProducerEntry {
         self.transaction_start.is_none() && now_ms.wrapping_sub(self.last_timestamp) >= expiration_ms
     }
 
-    /// Returns the epoch as it is stored.
-    pub(crate) fn raw_epoch(&self) -> i16 {
-        self.epoch
-    }
-
-    /// Returns the coordinator epoch as it is stored.
-    pub(crate) fn raw_coordinator_epoch(&self) -> i32 {
-        self.coordinator_epoch
-    }
-
-    pub(crate) fn raw_last_sequence(&self) -> i32 {
-        self.batches().last().map_or(-1, |batch| batch.last_sequence)
+    pub(crate) fn raw_last_sequence(&self) -> Option<i32> {
+        self.batches().last().map(|batch| batch.last_sequence)
     }
 
     /// Returns a copy without the batches, for an append to modify.
@@ -251,34 +226,30 @@ impl ProducerEntry {
         self.last_timestamp = batch.timestamp;
     }
 
-    pub(crate) fn set_transaction_start(&mut self, start: Option<Offset>) {
-        self.transaction_start = start;
-    }
-
     /// Applies a transaction marker: updates both epochs and the timestamp, and closes the transaction.
     pub(crate) fn end_transaction(&mut self, epoch: i16, coordinator_epoch: i32, timestamp: i64) {
         self.take_epoch(epoch);
-        self.coordinator_epoch = coordinator_epoch;
+        self.raw_coordinator_epoch = coordinator_epoch;
         self.last_timestamp = timestamp;
         self.transaction_start = None;
     }
 
     /// Applies a working copy. Its batches are added to the existing ones, or replace them if the epoch
     /// changed.
-    pub(crate) fn merge(&mut self, copy: ProducerEntry) {
-        self.take_epoch(copy.epoch);
+    pub(crate) fn merge(&mut self, copy: &ProducerEntry) {
+        self.take_epoch(copy.raw_epoch);
         for batch in copy.batches() {
             self.batches.push(*batch);
         }
-        self.coordinator_epoch = copy.coordinator_epoch;
+        self.raw_coordinator_epoch = copy.raw_coordinator_epoch;
         self.last_timestamp = copy.last_timestamp;
         self.transaction_start = copy.transaction_start;
     }
 
     fn take_epoch(&mut self, epoch: i16) {
-        if self.epoch != epoch {
+        if self.raw_epoch != epoch {
             self.batches = RecentBatches::EMPTY;
-            self.epoch = epoch;
+            self.raw_epoch = epoch;
         }
     }
 }
@@ -304,7 +275,7 @@ mod tests {
         let entry = ProducerEntry::from(snapshot);
         assert_eq!(entry.first_sequence(), Some(Sequence::new(2_147_483_646)));
         assert_eq!(entry.first_data_offset(), Some(Offset::new(100)));
-        assert_eq!((entry.coordinator_epoch(), entry.transaction_start()), (None, Some(Offset::new(100))));
+        assert_eq!((entry.coordinator_epoch(), entry.transaction_start), (None, Some(Offset::new(100))));
         assert_eq!(SnapshotEntry::from(&entry), snapshot);
 
         let marked = SnapshotEntry {
@@ -314,7 +285,7 @@ mod tests {
             ..snapshot
         };
         let entry = ProducerEntry::from(marked);
-        assert_eq!((entry.batches().len(), entry.transaction_start()), (0, None));
+        assert_eq!((entry.batches().len(), entry.transaction_start), (0, None));
         assert_eq!(SnapshotEntry::from(&entry), marked);
     }
 }

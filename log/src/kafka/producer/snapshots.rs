@@ -197,11 +197,11 @@ impl ProducerState {
             if entry.is_expired(now_ms, self.expiration_ms) {
                 continue;
             }
-            if let Some(offset) = entry.transaction_start() {
-                let start = TransactionStart { producer: entry.id(), offset, position: None };
+            if let Some(offset) = entry.transaction_start {
+                let start = TransactionStart { producer: entry.id, offset, position: None };
                 self.ongoing.insert(offset, start);
             }
-            self.producers.insert(entry.id(), entry);
+            self.producers.insert(entry.id, entry);
         }
     }
 

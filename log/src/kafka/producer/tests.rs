@@ -80,15 +80,15 @@ impl ProducerState {
         state
     }
 
-    /// Returns the effect of appending `batch`, without committing it.
-    fn check(&self, origin: Origin, batch: TestBatch) -> Result<BatchEffect, ProducerStateError> {
+    /// Validates `batch` without committing it. Returns the batch that it duplicates.
+    fn check(&self, origin: Origin, batch: TestBatch) -> Result<Option<ProducerBatch>, ProducerStateError> {
         ProducerUpdate::new(origin, V0).append_batch(self, &batch.header(), None, None)
     }
 
     pub(super) fn append(&mut self, origin: Origin, batch: TestBatch) -> Result<(), &'static str> {
         let mut update = ProducerUpdate::new(origin, V0);
         let effect = update.append_batch(self, &batch.header(), None, None);
-        if let BatchEffect::Duplicate(_) = effect.map_err(|error| error.kafka_name())? {
+        if effect.map_err(|error| error.kafka_name())?.is_some() {
             return Err("duplicate");
         }
         self.finish(update, batch);
@@ -115,7 +115,8 @@ impl ProducerState {
         let effect = update
             .append_batch(self, &batch.header(), Some(&marker), None)
             .map_err(|error| error.kafka_name())?;
-        let BatchEffect::Marker(completed) = effect else { panic!("{effect:?}") };
+        assert_eq!(effect, None);
+        let completed = update.completed.first().copied();
         let stable = self.finish(update, batch);
         Ok(completed.map(|completed| (completed.first_offset.get(), stable[0])))
     }
@@ -151,7 +152,7 @@ fn raw(sequence: Option<Sequence>) -> i32 {
     Sequence::to_raw(sequence)
 }
 
-fn name(result: Result<BatchEffect, ProducerStateError>) -> &'static str {
+fn name(result: Result<Option<ProducerBatch>, ProducerStateError>) -> &'static str {
     result.unwrap_err().kafka_name()
 }
 
@@ -164,7 +165,7 @@ fn client_sequences_and_epochs_are_validated() {
         "OutOfOrderSequenceException"
     );
     assert_eq!(name(state.check(CLIENT, data(1, 0, 5, 2))), "OutOfOrderSequenceException");
-    assert_eq!(state.check(CLIENT, data(1, 1, 0, 2)), Ok(BatchEffect::Data));
+    assert_eq!(state.check(CLIENT, data(1, 1, 0, 2)), Ok(None));
     state.append(CLIENT, data(1, 1, 0, 2)).unwrap();
     assert_eq!(name(state.check(CLIENT, data(1, 0, 0, 3))), "InvalidProducerEpochException");
     let error = state.check(CLIENT, data(1, 1, 4, 3)).unwrap_err();
@@ -222,7 +223,7 @@ fn marker_with_the_same_epoch_keeps_batches() {
     let mut state = ProducerState::after(CLIENT, &[in_transaction(1, 0, 0, 0)]);
     assert_eq!(state.end(1, 0, COMMIT, 1), Some((0, 2)));
     let entry = state.entry(1);
-    assert_eq!((entry.batches().len(), entry.transaction_start()), (1, None));
+    assert_eq!((entry.batches().len(), entry.transaction_start), (1, None));
     assert_eq!(entry.last_timestamp(), Some(Timestamp::new(2)));
     state.append(CLIENT, in_transaction(1, 0, 1, 2)).unwrap();
 }
@@ -233,7 +234,7 @@ fn plain_batch_inside_a_transaction_is_rejected() {
     for origin in [CLIENT, COORDINATOR, REPLICATION, Origin::RaftLeader] {
         assert_eq!(name(state.check(origin, data(1, 0, 1, 1))), "InvalidTxnStateException");
     }
-    assert_eq!(state.check(CLIENT, in_transaction(1, 0, 1, 1)), Ok(BatchEffect::Data));
+    assert_eq!(state.check(CLIENT, in_transaction(1, 0, 1, 1)), Ok(None));
 }
 
 #[test]
@@ -290,10 +291,7 @@ fn first_unstable_offset_follows_markers_and_watermark() {
 
 #[test]
 fn completed_transaction_records_the_last_stable_offset() {
-    let mut state = ProducerState::for_tests();
-    for (id, offset) in [(1, 10), (2, 20), (3, 30)] {
-        state.append(CLIENT, in_transaction(id, 0, 0, offset)).unwrap();
-    }
+    let mut state = ProducerState::after(CLIENT, &[1, 2, 3].map(|id| in_transaction(id, 0, 0, 10 * id)));
     assert_eq!(state.end(1, 0, ABORT, 40), Some((10, 20)));
     assert_eq!(state.end(3, 0, ABORT, 41), Some((30, 20)));
     assert_eq!(state.end(2, 0, ABORT, 42), Some((20, 43)));
@@ -301,10 +299,8 @@ fn completed_transaction_records_the_last_stable_offset() {
 
 #[test]
 fn a_transaction_is_unstable_until_its_own_marker_is_replicated() {
-    let mut state = ProducerState::for_tests();
-    for (id, offset) in [(1, 10), (2, 20), (3, 30), (4, 31)] {
-        state.append(CLIENT, in_transaction(id, 0, 0, offset)).unwrap();
-    }
+    let batches = [(1, 10), (2, 20), (3, 30), (4, 31)].map(|(id, offset)| in_transaction(id, 0, 0, offset));
+    let mut state = ProducerState::after(CLIENT, &batches);
     for (id, offset) in [(2, 40), (4, 41), (1, 42), (3, 43)] {
         state.end(id, 0, COMMIT, offset).unwrap();
     }
@@ -322,22 +318,21 @@ fn one_append_can_complete_several_transactions() {
     let mut state = ProducerState::after(CLIENT, &[in_transaction(1, 0, 0, 0)]);
     let mut update = ProducerUpdate::new(REPLICATION, None);
     let end = |state: &ProducerState, update: &mut ProducerUpdate, offset, aborted| {
-        update.append_batch(state, &control(1, 0, offset).header(), Some(&marker(aborted, 0, offset)), None)
+        let earlier = update.completed.len();
+        let marker = marker(aborted, 0, offset);
+        update.append_batch(state, &control(1, 0, offset).header(), Some(&marker), None).unwrap();
+        update.completed.get(earlier).copied()
     };
     let ended = |first, last, aborted| {
-        Ok(BatchEffect::Marker(Some(CompletedTransaction {
-            producer: ProducerId::new(1),
-            first_offset: Offset::new(first),
-            last_offset: Offset::new(last),
-            aborted,
-        })))
+        let (first_offset, last_offset) = (Offset::new(first), Offset::new(last));
+        Some(CompletedTransaction { producer: ProducerId::new(1), first_offset, last_offset, aborted })
     };
     assert_eq!(end(&state, &mut update, 1, COMMIT), ended(0, 1, COMMIT));
-    assert_eq!(end(&state, &mut update, 2, COMMIT), Ok(BatchEffect::Marker(None)));
-    assert_eq!(end(&state, &mut update, 3, ABORT), Ok(BatchEffect::Marker(None)));
-    let _ = update.append_batch(&state, &in_transaction(1, 0, 1, 4).header(), None, None).unwrap();
+    assert_eq!(end(&state, &mut update, 2, COMMIT), None);
+    assert_eq!(end(&state, &mut update, 3, ABORT), None);
+    update.append_batch(&state, &in_transaction(1, 0, 1, 4).header(), None, None).unwrap();
     assert_eq!(end(&state, &mut update, 5, ABORT), ended(4, 5, ABORT));
-    let _ = update.append_batch(&state, &in_transaction(1, 0, 2, 6).header(), None, None).unwrap();
+    update.append_batch(&state, &in_transaction(1, 0, 2, 6).header(), None, None).unwrap();
     let started = update.copies.iter().flat_map(|copy| &copy.started);
     assert_eq!(started.map(|start| start.offset.get()).collect::<Vec<_>>(), [4, 6]);
     assert_eq!(update.completed.len(), 2);
@@ -345,7 +340,7 @@ fn one_append_can_complete_several_transactions() {
         state.complete(&completed).unwrap();
     }
     assert_eq!((state.undecided(), state.unstable()), (Some(6), Some(0)));
-    assert_eq!(state.entry(1).transaction_start(), Some(Offset::new(6)));
+    assert_eq!(state.entry(1).transaction_start, Some(Offset::new(6)));
 }
 
 #[test]
@@ -353,8 +348,8 @@ fn dropped_update_leaves_the_state_unchanged() {
     let state = ProducerState::after(CLIENT, &[data(1, 0, 0, 0)]);
     let before = state.entry(1).clone();
     let mut update = ProducerUpdate::new(CLIENT, None);
-    let _ = update.append_batch(&state, &in_transaction(1, 1, 0, 1).header(), None, None).unwrap();
-    let _ = update.append_batch(&state, &in_transaction(2, 0, 0, 2).header(), None, None).unwrap();
+    update.append_batch(&state, &in_transaction(1, 1, 0, 1).header(), None, None).unwrap();
+    update.append_batch(&state, &in_transaction(2, 0, 0, 2).header(), None, None).unwrap();
     assert!(update.append_batch(&state, &data(1, 0, 7, 3).header(), None, None).is_err());
     drop(update);
     assert_eq!((state.entry(1), state.producers().len()), (&before, 1));
@@ -400,7 +395,7 @@ fn empty_control_batch_creates_a_blank_entry() {
         let entry = state.entry(23423);
         assert_eq!(entry.epoch(), None);
         assert_eq!((entry.coordinator_epoch(), entry.last_timestamp()), (None, None));
-        assert_eq!((entry.batches().len(), entry.transaction_start()), (0, None));
+        assert_eq!((entry.batches().len(), entry.transaction_start), (0, None));
         assert_eq!(state.map_end(), Offset::new(1));
     }
 }
@@ -415,15 +410,11 @@ fn empty_control_batch_does_not_end_a_transaction() {
 
 #[test]
 fn only_exact_recent_batches_are_duplicates() {
-    let mut state = ProducerState::for_tests();
-    for batch in 0..6 {
-        state
-            .append(CLIENT, TestBatch { records: 2, ..data(1, 0, 2 * batch, 10 * i64::from(batch)) })
-            .unwrap();
-    }
+    let pair = |batch| TestBatch { records: 2, ..data(1, 0, 2 * batch, 10 * i64::from(batch)) };
+    let state = ProducerState::after(CLIENT, &[0, 1, 2, 3, 4, 5].map(pair));
     let again = |sequence, records| state.check(CLIENT, TestBatch { records, ..data(1, 0, sequence, 99) });
     for batch in 1..6 {
-        let Ok(BatchEffect::Duplicate(known)) = again(2 * batch, 2) else { panic!("batch {batch}") };
+        let Ok(Some(known)) = again(2 * batch, 2) else { panic!("batch {batch}") };
         let first = 10 * i64::from(batch);
         assert_eq!((known.first_offset().get(), known.last_offset().get()), (first, first + 1));
         assert_eq!(known.timestamp(), Some(Timestamp::new(first + 1)));
@@ -504,20 +495,14 @@ fn transaction_cannot_begin_with_an_older_epoch() {
 
 #[test]
 fn recurring_epoch_keeps_batches_only_within_one_update() {
-    let filled = || {
-        let mut state = ProducerState::for_tests();
-        for sequence in 0..3 {
-            state.append(REPLICATION, data(1, 0, sequence, i64::from(sequence))).unwrap();
-        }
-        state
-    };
+    let filled = || ProducerState::after(REPLICATION, &[0, 1, 2].map(|n| data(1, 0, n, n.into())));
     let batches = [data(1, 0, 3, 3), control(1, 1, 4), data(1, 0, 4, 5)];
 
     let mut scanned = filled();
     let mut update = ProducerUpdate::new(REPLICATION, None);
     for batch in batches {
         let end = (batch.attributes & CONTROL != 0).then(|| marker(ABORT, 0, batch.offset));
-        let _ = update.append_batch(&scanned, &batch.header(), end.as_ref(), None).unwrap();
+        update.append_batch(&scanned, &batch.header(), end.as_ref(), None).unwrap();
     }
     scanned.commit(update);
     let offsets = |state: &ProducerState| {
@@ -545,12 +530,9 @@ fn compacted_batch_keeps_its_sequence_range() {
 
 #[test]
 fn producers_lists_sequences_and_transactions() {
-    let mut state = ProducerState::for_tests();
-    for sequence in 0..5 {
-        state.append(CLIENT, in_transaction(1, 5, sequence, i64::from(sequence))).unwrap();
-    }
+    let mut state = ProducerState::after(CLIENT, &[0, 1, 2, 3, 4].map(|n| in_transaction(1, 5, n, n.into())));
     let entry = state.entry(1);
-    assert_eq!((raw(entry.last_sequence()), entry.transaction_start()), (4, Some(Offset::ZERO)));
+    assert_eq!((raw(entry.last_sequence()), entry.transaction_start), (4, Some(Offset::ZERO)));
     assert_eq!(entry.coordinator_epoch(), None);
     state.end_as(COORDINATOR, V0, (1, 5), (COMMIT, 15), 5).unwrap();
     for sequence in 0..3 {
@@ -560,12 +542,7 @@ fn producers_lists_sequences_and_transactions() {
         .producers()
         .iter()
         .map(|entry| {
-            (
-                entry.id().get(),
-                raw(entry.last_sequence()),
-                entry.transaction_start(),
-                entry.coordinator_epoch(),
-            )
+            (entry.id.get(), raw(entry.last_sequence()), entry.transaction_start, entry.coordinator_epoch())
         })
         .collect();
     assert_eq!(listed, [(1, 4, None, Some(15)), (2, 2, None, None)]);
@@ -576,8 +553,8 @@ fn working_copy_tracks_the_batches_of_one_append() {
     let state = ProducerState::after(CLIENT, &[data(1, 0, 0, 9)]);
     let five = |sequence, offset| TestBatch { records: 5, ..in_transaction(1, 0, sequence, offset) };
     let mut update = ProducerUpdate::new(CLIENT, V0);
-    let _ = update.append_batch(&state, &five(1, 16).header(), None, None).unwrap();
-    let _ = update.append_batch(&state, &five(6, 26).header(), None, None).unwrap();
+    update.append_batch(&state, &five(1, 16).header(), None, None).unwrap();
+    update.append_batch(&state, &five(6, 26).header(), None, None).unwrap();
     let shape = |update: &ProducerUpdate| {
         let entry = &update.copies[0].entry;
         (
@@ -585,13 +562,12 @@ fn working_copy_tracks_the_batches_of_one_append() {
             raw(entry.last_sequence()),
             entry.first_data_offset().map(Offset::get),
             entry.last_data_offset().map(Offset::get),
-            entry.transaction_start().map(Offset::get),
+            entry.transaction_start.map(Offset::get),
         )
     };
     assert_eq!(shape(&update), (1, 10, Some(16), Some(30), Some(16)));
     assert_eq!(update.copies.iter().flat_map(|copy| &copy.started).count(), 1);
-    let _ =
-        update.append_batch(&state, &control(1, 0, 40).header(), Some(&marker(COMMIT, 0, 40)), None).unwrap();
+    update.append_batch(&state, &control(1, 0, 40).header(), Some(&marker(COMMIT, 0, 40)), None).unwrap();
     assert_eq!(shape(&update), (1, 10, Some(16), Some(30), None));
     let completed = update.completed[0];
     assert_eq!(
@@ -605,8 +581,7 @@ fn transaction_start_keeps_its_segment_position() {
     let mut state = ProducerState::for_tests();
     let place = LogPosition { segment: Offset::new(990_000), position: 234_224 };
     let mut update = ProducerUpdate::new(CLIENT, V0);
-    let _ =
-        update.append_batch(&state, &in_transaction(1, 0, 0, 992_342).header(), None, Some(place)).unwrap();
+    update.append_batch(&state, &in_transaction(1, 0, 0, 992_342).header(), None, Some(place)).unwrap();
     state.commit(update);
     let start = state.first_unstable().unwrap();
     assert_eq!((start.offset.get(), start.position), (992_342, Some(place)));
@@ -614,10 +589,7 @@ fn transaction_start_keeps_its_segment_position() {
 
 #[test]
 fn higher_epoch_must_start_at_sequence_zero() {
-    let mut state = ProducerState::for_tests();
-    for sequence in 0..3 {
-        state.append(CLIENT, data(1, 0, sequence, i64::from(sequence))).unwrap();
-    }
+    let mut state = ProducerState::after(CLIENT, &[0, 1, 2].map(|n| data(1, 0, n, n.into())));
     assert_eq!(name(state.check(CLIENT, data(1, 1, 5, 3))), "OutOfOrderSequenceException");
     state.append(CLIENT, data(1, 1, 0, 3)).unwrap();
 }
@@ -628,7 +600,7 @@ fn batches_without_a_producer_are_ignored() {
     for id in [-1, -2, i64::MIN] {
         let mut update = ProducerUpdate::new(CLIENT, None);
         let effect = update.append_batch(&state, &data(id, 0, 0, 0).header(), None, None);
-        assert_eq!(effect, Ok(BatchEffect::Nothing));
+        assert_eq!(effect, Ok(None));
         assert!(update.copies.is_empty());
     }
 }
@@ -652,7 +624,7 @@ fn an_append_of_many_producers_keeps_them_apart() {
     for round in 0..3 {
         for id in 0..50 {
             let batch = data(id, 0, round, i64::from(round) * 50 + id);
-            let _ = update.append_batch(&state, &batch.header(), None, None).unwrap();
+            update.append_batch(&state, &batch.header(), None, None).unwrap();
         }
     }
     assert_eq!(update.copies.len(), 50);
@@ -687,7 +659,7 @@ proptest! {
             let end = marker(aborted, coordinator, offset);
             let mut update = ProducerUpdate::new(origin, V2);
             let effect = update.append_batch(&state, &batch.header(), (kind == 2).then_some(&end), None);
-            if matches!(effect, Err(_) | Ok(BatchEffect::Duplicate(_))) {
+            if matches!(effect, Err(_) | Ok(Some(_))) {
                 continue;
             }
             for completed in state.commit(update) {
@@ -698,7 +670,7 @@ proptest! {
             state.watermark(watermark);
 
             let open: HashSet<Offset> =
-                state.producers().iter().filter_map(|entry| entry.transaction_start()).collect();
+                state.producers().iter().filter_map(|entry| entry.transaction_start).collect();
             prop_assert_eq!(&open, &state.ongoing.keys().copied().collect());
             prop_assert!(state.completed.keys().all(|first| !open.contains(first)));
         }

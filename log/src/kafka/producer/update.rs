@@ -1,7 +1,6 @@
 //! Validating an append against the producer state, and staging its changes until it is written.
 
 use std::cell::OnceCell;
-use std::collections::HashMap;
 
 use kseg_format::{
     BatchHeader, DecodeError, EndTransactionMarker, Offset, Origin, ProducerEpoch, ProducerId, Record,
@@ -9,7 +8,7 @@ use kseg_format::{
 };
 
 use super::entry::{ProducerBatch, ProducerEntry};
-use super::id_map::IdHasher;
+use super::id_map::IdMap;
 use super::verification::{Verification, VerificationGuard};
 use super::{CompletedTransaction, LogPosition, ProducerState, ProducerStateError, TransactionStart};
 
@@ -62,20 +61,6 @@ impl EndMarker {
     }
 }
 
-/// The effect of a batch on its producer's state.
-#[must_use = "a duplicate must not be appended"]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BatchEffect {
-    /// No effect: the batch has no producer ID, or is an empty control batch.
-    Nothing,
-    /// The batch is valid new data.
-    Data,
-    /// The batch is a commit or abort marker. Contains the transaction it ends, if one was open.
-    Marker(Option<CompletedTransaction>),
-    /// The batch duplicates this earlier batch. The caller must discard the whole append.
-    Duplicate(ProducerBatch),
-}
-
 /// The staged producer state changes of one append.
 ///
 /// The changes take effect in [`ProducerState::commit`], and dropping the update discards them. Each
@@ -91,7 +76,7 @@ pub(crate) struct ProducerUpdate {
     verified: Option<Option<VerificationGuard>>,
     /// The staged state of each affected producer. The entries list only the batches of this append.
     pub(super) copies: Vec<WorkingCopy>,
-    by_id: HashMap<ProducerId, usize, IdHasher>,
+    by_id: IdMap<usize>,
     /// The transactions ended by this append, in marker order.
     pub(super) completed: Vec<CompletedTransaction>,
 }
@@ -104,18 +89,17 @@ pub(super) struct WorkingCopy {
     pub(super) settles_verification: bool,
     /// The verification that was pending when the append began.
     verification: Option<Verification>,
-    /// The committed epoch and last sequence, or -1 if there is none.
+    /// The committed epoch, or -1 if there is none.
     committed_epoch: i16,
-    committed_last_sequence: i32,
-    /// The committed entry has no batch.
-    committed_is_empty: bool,
+    /// The last sequence of the committed entry, unless it has no batch.
+    committed_last_sequence: Option<i32>,
 }
 
 impl ProducerUpdate {
     /// Creates an empty update for an append from `origin`. `version` is the request's transaction version,
     /// or `None` for replication and recovery.
     pub(crate) fn new(origin: Origin, version: Option<TransactionVersion>) -> ProducerUpdate {
-        let (copies, by_id, completed) = (Vec::new(), HashMap::default(), Vec::new());
+        let (copies, by_id, completed) = (Vec::new(), IdMap::default(), Vec::new());
         ProducerUpdate { origin, version, verified: None, copies, by_id, completed }
     }
 
@@ -126,7 +110,10 @@ impl ProducerUpdate {
         self
     }
 
-    /// Validates a batch and stages its effect. Drop the update after an error or a duplicate.
+    /// Validates a batch and stages its effect, or returns the earlier batch that it duplicates. After an error or a
+    /// duplicate, the caller must drop the update and discard the whole append.
+    ///
+    /// A batch without a producer ID has no effect, and neither has an empty control batch.
     ///
     /// `header` must have its final offsets. `marker` is the first record of a control batch, if any.
     /// `position` is the batch's location in the log, if known.
@@ -149,8 +136,9 @@ impl ProducerUpdate {
         header: &BatchHeader,
         marker: Option<&EndMarker>,
         position: Option<LogPosition>,
-    ) -> Result<BatchEffect, ProducerStateError> {
-        let Some((id, offset)) = producer_and_offset(header) else { return Ok(BatchEffect::Nothing) };
+    ) -> Result<Option<ProducerBatch>, ProducerStateError> {
+        let Some((id, offset)) = producer_and_offset(header) else { return Ok(None) };
+        let epoch = ProducerEpoch::to_raw(header.producer_epoch());
         // A follower needs the committed entry only for the first batch of each producer.
         let lookup = OnceCell::new();
         let committed = || *lookup.get_or_init(|| state.producer(id));
@@ -158,10 +146,10 @@ impl ProducerUpdate {
         if self.origin == Origin::Client
             && let Some(batch) = committed().and_then(|entry| entry.duplicate_of(header))
         {
-            return Ok(BatchEffect::Duplicate(batch));
+            return Ok(Some(batch));
         }
         if matches!(self.origin, Origin::Client | Origin::Coordinator) && header.is_transactional() {
-            let begins = check_start_of_transaction(committed(), header, offset)?;
+            let begins = check_start_of_transaction(committed(), epoch, offset)?;
             if let Some(given) = self.verified.filter(|_| begins && !header.is_control())
                 && !VerificationGuard::allows(state.verification_guard(id), given)
             {
@@ -173,25 +161,22 @@ impl ProducerUpdate {
         let copy =
             self.copy_of(id, || WorkingCopy::new(id, committed(), state.verifications.get(&id).copied()));
         if header.is_transactional() {
-            let epoch = ProducerEpoch::to_raw(header.producer_epoch());
             let outlives = |v: Verification| header.is_control() && v.outlives_marker(epoch);
             copy.settles_verification |= !copy.verification.is_some_and(outlives);
         }
         if !header.is_control() {
             let start = TransactionStart { producer: id, offset, position };
             copy.append_data(header, start, origin)?;
-            return Ok(BatchEffect::Data);
+        } else if let Some(marker) = marker {
+            let completed = copy.append_marker(epoch, offset, marker, origin, version)?;
+            self.completed.extend(completed);
         }
-        let Some(marker) = marker else { return Ok(BatchEffect::Nothing) };
-        let epoch = ProducerEpoch::to_raw(header.producer_epoch());
-        let completed = copy.append_marker(epoch, offset, marker, origin, version)?;
-        self.completed.extend(completed);
-        Ok(BatchEffect::Marker(completed))
+        Ok(None)
     }
 
     fn copy_of(&mut self, id: ProducerId, create: impl FnOnce() -> WorkingCopy) -> &mut WorkingCopy {
         let known = if self.by_id.is_empty() {
-            self.copies.iter().position(|copy| copy.entry.id() == id)
+            self.copies.iter().position(|copy| copy.entry.id == id)
         } else {
             self.by_id.get(&id).copied()
         };
@@ -202,7 +187,7 @@ impl ProducerUpdate {
                 self.by_id.insert(id, index);
             } else if self.copies.len() > LINEAR_SEARCH_MAX {
                 self.by_id =
-                    self.copies.iter().enumerate().map(|(index, copy)| (copy.entry.id(), index)).collect();
+                    self.copies.iter().enumerate().map(|(index, copy)| (copy.entry.id, index)).collect();
             }
             index
         });
@@ -218,9 +203,8 @@ impl WorkingCopy {
     ) -> WorkingCopy {
         let entry = committed.map_or_else(|| ProducerEntry::unknown(id), ProducerEntry::working_copy);
         WorkingCopy {
-            committed_epoch: entry.raw_epoch(),
-            committed_last_sequence: committed.map_or(-1, ProducerEntry::raw_last_sequence),
-            committed_is_empty: committed.is_none_or(|entry| entry.batches().is_empty()),
+            committed_epoch: entry.raw_epoch,
+            committed_last_sequence: committed.and_then(ProducerEntry::raw_last_sequence),
             entry,
             started: Vec::new(),
             settles_verification: false,
@@ -244,22 +228,22 @@ impl WorkingCopy {
         }
 
         let last_offset = header.last_offset();
-        let batch = ProducerBatch::new(
-            Sequence::to_raw(header.last_sequence()),
+        let batch = ProducerBatch {
+            last_sequence: Sequence::to_raw(header.last_sequence()),
+            offset_delta: last_offset.get().wrapping_sub(start.offset.get()) as i32,
             last_offset,
-            last_offset.get().wrapping_sub(start.offset.get()) as i32,
-            Timestamp::to_raw(header.max_timestamp()),
-        );
+            timestamp: Timestamp::to_raw(header.max_timestamp()),
+        };
         self.entry.add_batch(epoch, batch);
 
-        match (self.entry.transaction_start(), header.is_transactional()) {
+        match (self.entry.transaction_start, header.is_transactional()) {
             (Some(transaction_start), false) => Err(ProducerStateError::InvalidTxnState {
                 producer: start.producer,
                 offset: start.offset,
                 transaction_start,
             }),
             (None, true) => {
-                self.entry.set_transaction_start(Some(start.offset));
+                self.entry.transaction_start = Some(start.offset);
                 self.started.push(start);
                 Ok(())
             }
@@ -278,8 +262,8 @@ impl WorkingCopy {
         if origin != Origin::Replication {
             self.check_marker(epoch, offset, marker, version)?;
         }
-        let completed = self.entry.transaction_start().map(|first_offset| CompletedTransaction {
-            producer: self.entry.id(),
+        let completed = self.entry.transaction_start.map(|first_offset| CompletedTransaction {
+            producer: self.entry.id,
             first_offset,
             last_offset: offset,
             aborted: !marker.marker.committed,
@@ -299,18 +283,18 @@ impl WorkingCopy {
         marker: &EndMarker,
         version: Option<TransactionVersion>,
     ) -> Result<(), ProducerStateError> {
-        let producer = self.entry.id();
+        let producer = self.entry.id;
         let Some(version) = version else {
             return Err(ProducerStateError::MissingTransactionVersion { producer, offset });
         };
-        let known = self.entry.raw_epoch();
+        let known = self.entry.raw_epoch;
         // With epoch bumps, an equal epoch is valid only for a retried marker or at the maximum epoch.
         let equal_is_fine =
-            !version.bumps_epochs() || self.entry.transaction_start().is_none() || epoch == i16::MAX;
+            !version.bumps_epochs() || self.entry.transaction_start.is_none() || epoch == i16::MAX;
         if epoch < known || (epoch == known && !equal_is_fine) {
             return Err(ProducerStateError::InvalidProducerEpoch { producer, offset, epoch, known });
         }
-        let known = self.entry.raw_coordinator_epoch();
+        let known = self.entry.raw_coordinator_epoch;
         if marker.marker.coordinator_epoch < known {
             let coordinator_epoch = marker.marker.coordinator_epoch;
             return Err(ProducerStateError::TransactionCoordinatorFenced {
@@ -325,29 +309,24 @@ impl WorkingCopy {
 
     fn check_sequence(&self, epoch: i16, first: i32, offset: Offset) -> Result<(), ProducerStateError> {
         let error = |expected| {
-            let producer = self.entry.id();
+            let producer = self.entry.id;
             Err(ProducerStateError::OutOfOrderSequence { producer, offset, epoch, found: first, expected })
         };
         if let Some(verification) = &self.verification {
-            if verification.bumps_epochs && self.committed_is_empty && first != 0 {
+            if verification.bumps_epochs && self.committed_last_sequence.is_none() && first != 0 {
                 return error(0);
             }
             if first > verification.lowest_sequence {
                 return error(verification.lowest_sequence);
             }
         }
-        let known = self.entry.raw_epoch();
+        let known = self.entry.raw_epoch;
         if epoch != known {
             // A new epoch starts at sequence 0. A producer with no known epoch may start at any sequence.
             return if first == 0 || known == -1 { Ok(()) } else { error(0) };
         }
-        let last = if !self.entry.batches().is_empty() {
-            self.entry.raw_last_sequence()
-        } else if epoch == self.committed_epoch {
-            self.committed_last_sequence
-        } else {
-            -1
-        };
+        let committed = self.committed_last_sequence.filter(|_| epoch == self.committed_epoch);
+        let last = self.entry.raw_last_sequence().or(committed).unwrap_or(-1);
         if self.committed_epoch == -1 || Sequence::new(last).is_followed_by(Sequence::new(first)) {
             return Ok(());
         }
@@ -363,23 +342,22 @@ fn producer_and_offset(header: &BatchHeader) -> Option<(ProducerId, Offset)> {
 
 /// Returns whether a transactional batch starts a transaction, because its producer has none open in this
 /// epoch. Fails if the epoch is stale.
-fn check_start_of_transaction(
+pub(super) fn check_start_of_transaction(
     committed: Option<&ProducerEntry>,
-    header: &BatchHeader,
+    epoch: i16,
     offset: Offset,
 ) -> Result<bool, ProducerStateError> {
-    let epoch = ProducerEpoch::to_raw(header.producer_epoch());
     match committed {
-        Some(entry) if entry.transaction_start().is_some() && entry.raw_epoch() == epoch => Ok(false),
+        Some(entry) if entry.transaction_start.is_some() && entry.raw_epoch == epoch => Ok(false),
         Some(entry) => check_epoch(entry, epoch, offset).map(|()| true),
         None => Ok(true),
     }
 }
 
 fn check_epoch(entry: &ProducerEntry, epoch: i16, offset: Offset) -> Result<(), ProducerStateError> {
-    let known = entry.raw_epoch();
+    let known = entry.raw_epoch;
     if epoch < known {
-        return Err(ProducerStateError::InvalidProducerEpoch { producer: entry.id(), offset, epoch, known });
+        return Err(ProducerStateError::InvalidProducerEpoch { producer: entry.id, offset, epoch, known });
     }
     Ok(())
 }

@@ -9,7 +9,7 @@
 
 use kseg_format::{ProducerEpoch, ProducerId, Sequence};
 
-use super::update::TransactionVersion;
+use super::update::{TransactionVersion, check_start_of_transaction};
 use super::{ProducerState, ProducerStateError};
 
 /// A unique token that identifies one transaction verification. See
@@ -105,15 +105,8 @@ impl ProducerState {
         now_ms: i64,
     ) -> Result<Option<VerificationGuard>, ProducerStateError> {
         let (epoch, sequence) = (epoch.get(), sequence.get());
-        if let Some(entry) = self.producer(producer) {
-            let known = entry.raw_epoch();
-            if entry.transaction_start().is_some() && known == epoch {
-                return Ok(None);
-            }
-            if epoch < known {
-                let offset = self.map_end();
-                return Err(ProducerStateError::InvalidProducerEpoch { producer, offset, epoch, known });
-            }
+        if !check_start_of_transaction(self.producer(producer), epoch, self.map_end())? {
+            return Ok(None);
         }
         let verification = self.verifications.entry(producer).or_insert(Verification {
             guard: fresh,

@@ -180,7 +180,7 @@ fn open_transaction_is_restored() {
         (entry.first_sequence(), entry.first_data_offset()),
         (Some(Sequence::new(1)), Some(Offset::new(1)))
     );
-    assert_eq!(entry.transaction_start(), Some(Offset::ZERO));
+    assert_eq!(entry.transaction_start, Some(Offset::ZERO));
     let start = state.first_unstable().unwrap();
     assert_eq!((start.offset, start.position), (Offset::ZERO, None));
     assert_eq!(state.end(1, 0, false, 2), Some((0, 3)));
@@ -236,10 +236,10 @@ fn snapshot_after_a_marker_keeps_the_last_data_batch() {
         (entry.first_data_offset(), entry.last_data_offset()),
         (Some(Offset::new(1)), Some(Offset::new(1)))
     );
-    assert_eq!((entry.last_sequence(), entry.transaction_start()), (Some(Sequence::new(1)), None));
+    assert_eq!((entry.last_sequence(), entry.transaction_start), (Some(Sequence::new(1)), None));
     let entry = state.entry(2);
     assert_eq!(entry.last_timestamp().unwrap().get(), 4);
-    assert_eq!((entry.last_data_offset(), entry.transaction_start()), (None, None));
+    assert_eq!((entry.last_data_offset(), entry.transaction_start), (None, None));
 }
 
 #[test]
