@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{TopicPartition, Uuid};
-use kseg_io_backends::IoError;
 use tracing::warn;
 
 use self::move_partition::Moves;
 use crate::embedded::hooks;
+use crate::error::copy::copy_of;
 use crate::error::{Error, Result, TopicProblem};
 use crate::files::config::topics_file::{TOPICS, Topic, problem};
 use crate::kafka::config::{BrokerConfig, LogConfig};
@@ -154,15 +154,14 @@ impl LogManager {
             };
             found.push((path, prepared));
         }
-        one_id_for_each(&found)?;
+        let locked = Vec::from_iter(found.iter().filter_map(|(_, dir)| dir.as_ref().ok()));
+        one_id_for_each(&locked)?;
         if mode.is_only_copy() {
-            let dirs = Vec::from_iter(found.iter().filter_map(|(_, dir)| dir.as_ref().ok()));
-            lost_dir::check(&dirs)?;
+            lost_dir::check(&locked)?;
         }
-        let configs = || found.iter().filter_map(|(_, dir)| dir.as_ref().ok()).map(LockedDir::config);
-        for source in configs() {
-            let source = source.lock().clone();
-            configs().for_each(|config| config.lock().share_from(&source));
+        for source in &locked {
+            let source = source.config().lock().clone();
+            locked.iter().for_each(|dir| dir.config().lock().share_from(&source));
         }
         let mut dirs = Vec::new();
         for (path, prepared) in found {
@@ -284,15 +283,12 @@ impl LogManager {
             return Err(Error::InvalidArgument { what });
         }
         let all = items == ["*"];
-        let named: Vec<&Path> = match all {
-            true => Vec::new(),
-            false => items
-                .iter()
-                .map(|item| Ok(self.place(Path::new(item))?.path.as_path()))
-                .collect::<Result<_>>()?,
-        };
+        let mut named = Vec::new();
+        for item in items.into_iter().filter(|&item| item != "*") {
+            named.push(&self.place(Path::new(item))?.path);
+        }
         for place in &self.dirs {
-            *place.cordoned.lock() = all || named.contains(&place.path.as_path());
+            *place.cordoned.lock() = all || named.contains(&&place.path);
         }
         Ok(())
     }
@@ -329,13 +325,8 @@ impl LogManager {
             Err(Error::ShutDown { .. }) => {}
             Err(Error::Io(error)) if error.is_resource_limit() => {
                 let partitions = dir.inner.config.lock().partitions();
-                all.lock().failed.extend(partitions.into_iter().map(|partition| {
-                    let cause = error
-                        .io_error()
-                        .raw_os_error()
-                        .map_or_else(|| error.kind().into(), std::io::Error::from_raw_os_error);
-                    (partition, Error::Io(IoError::new(error.op(), error.path(), cause)))
-                }));
+                let failed = partitions.into_iter().map(|partition| (partition, Error::Io(copy_of(&error))));
+                all.lock().failed.extend(failed);
             }
             Err(error) => dir.inner.shared.health.fail(error.to_string()),
         });
@@ -490,14 +481,12 @@ impl LogManager {
     /// # Errors
     /// [`Error::Io`] if a directory cannot be listed.
     pub fn partitions(&self) -> Result<Vec<TopicPartition>> {
-        let mut all = Vec::new();
+        // An interrupted move can leave a partition in two directories.
+        let mut all = BTreeSet::new();
         for dir in self.live() {
             all.extend(dir.partitions()?);
         }
-        all.sort();
-        // An interrupted move can leave a partition in two directories.
-        all.dedup();
-        Ok(all)
+        Ok(Vec::from_iter(all))
     }
 
     /// Creates a topic and distributes its partitions across the directories. Every directory lists the
@@ -608,14 +597,12 @@ impl LogManager {
     ) -> Vec<(PathBuf, Result<ShutdownReport>)> {
         let opened: Vec<_> =
             self.dirs.iter().filter_map(|place| place.dir.as_ref().ok()).enumerate().collect();
-        let reports = Mutex::new(Vec::new());
+        let reports = Mutex::new(BTreeMap::new());
         for_each(opened.len(), &opened, |&(n, dir)| {
             let report = shutdown(dir);
-            reports.lock().push((n, dir.path().to_path_buf(), report));
+            reports.lock().insert(n, (dir.path().to_path_buf(), report));
         });
-        let mut reports = std::mem::take(&mut *reports.lock());
-        reports.sort_by_key(|&(n, ..)| n);
-        reports.into_iter().map(|(_, path, report)| (path, report)).collect()
+        std::mem::take(&mut *reports.lock()).into_values().collect()
     }
 }
 
@@ -626,11 +613,11 @@ impl fmt::Debug for LogManager {
 }
 
 /// Checks that each topic has the same id in all directories.
-fn one_id_for_each(found: &[(PathBuf, Result<LockedDir, String>)]) -> Result<()> {
+fn one_id_for_each(dirs: &[&LockedDir]) -> Result<()> {
     let mut ids = BTreeMap::new();
-    for (path, prepared) in found {
-        let Ok(prepared) = prepared else { continue };
-        for (name, topic) in &prepared.config().lock().topics.0 {
+    for dir in dirs {
+        let path = &dir.0.path;
+        for (name, topic) in &dir.config().lock().topics.0 {
             let (id, other) = ids.entry(name.clone()).or_insert((topic.id, path));
             if *id != topic.id {
                 let other = other.join(TOPICS);
