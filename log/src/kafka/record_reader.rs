@@ -315,7 +315,7 @@ impl LogSource {
             return Ok(false);
         }
         // If the tail no longer has the offset, a segment has it.
-        if marks.is_in_tail(offset) && buffer.load_tail(hooks::tail(log)) {
+        if marks.is_in_tail(offset) && buffer.load_tail(hooks::tail(log), offset) {
             return Ok(true);
         }
         loop {
@@ -334,7 +334,7 @@ impl LogSource {
             let (Some(region), Some(place)) = (fetch.region, fetch.place) else {
                 // Compaction may have removed the records before the tail.
                 if marks.tail_end > offset && marks.high_watermark.offset > offset {
-                    if buffer.skip_to_tail(hooks::tail(log), marks.high_watermark.offset) {
+                    if buffer.load_tail(hooks::tail(log), marks.high_watermark.offset) {
                         return Ok(true);
                     }
                     continue;

@@ -115,7 +115,12 @@ impl RecordBuffer {
         (self.position, self.batch_end) = (offset, offset);
         self.allow_overlap();
 
-        corrupt(&self.path, self.file_position + (self.batch_start - self.origin) as u64, error)
+        self.corrupt_at(self.batch_start, error)
+    }
+
+    /// Returns the error for the batch at `start` of the buffer.
+    fn corrupt_at(&self, start: usize, error: DecodeError) -> Box<Error> {
+        corrupt(&self.path, self.file_position + (start - self.origin) as u64, error)
     }
 
     /// Moves to a batch that has a record to return. Returns `false` if the buffer is exhausted, or if the next
@@ -123,16 +128,8 @@ impl RecordBuffer {
     #[inline]
     pub fn advance(&mut self, end: Option<Offset>) -> Result<bool, Box<Error>> {
         while !self.has_record() && !self.open_following(end) {
-            match self.open_batch(end) {
-                Ok(true) => {}
-                Ok(false) => return Ok(false),
-                Err(error) => {
-                    return Err(corrupt(
-                        &self.path,
-                        self.file_position + (self.next_batch - self.origin) as u64,
-                        error,
-                    ));
-                }
+            if !self.open_batch(end).map_err(|error| self.corrupt_at(self.next_batch, error))? {
+                return Ok(false);
             }
         }
         Ok(true)
@@ -333,13 +330,8 @@ impl RecordBuffer {
         (self.len, self.offsets) = (len, offsets);
     }
 
-    /// Replaces the contents with the next batches of `tail`. Returns `false` if it does not have them.
-    pub(super) fn load_tail(&mut self, tail: &Tail) -> bool {
-        self.skip_to_tail(tail, self.position())
-    }
-
-    /// Works like [`load_tail`](Self::load_tail), but starts at `offset`.
-    pub(super) fn skip_to_tail(&mut self, tail: &Tail, offset: Offset) -> bool {
+    /// Replaces the contents with the batches of `tail` from `offset` on. Returns `false` if it does not have them.
+    pub(super) fn load_tail(&mut self, tail: &Tail, offset: Offset) -> bool {
         let size = self.read_size();
         self.clear();
         self.bytes.clear();

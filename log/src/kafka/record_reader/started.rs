@@ -29,7 +29,7 @@ impl LogSource {
     pub fn fill_from_tail(&self, buffer: &mut RecordBuffer) -> bool {
         let offset = buffer.position();
         self.marks_for(offset).is_some_and(|marks| marks.is_in_tail(offset))
-            && buffer.load_tail(hooks::tail(&self.log))
+            && buffer.load_tail(hooks::tail(&self.log), offset)
     }
 
     /// Returns the number of times that compaction has replaced segments, if a read after an exhausted buffer would return
