@@ -271,8 +271,10 @@ pub(crate) struct FolderLock {
 pub(crate) type DirLock = Arc<Box<dyn Held>>;
 
 /// The state protected by the writer lock.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Writer {
+    /// The tasks of the running change. [`Inner::locked`] submits them after it has released the lock.
+    deferred: Deferred,
     pub(crate) producers: ProducerState,
     /// Counts truncations that reached a sealed segment.
     pub(crate) cuts: u64,
@@ -296,15 +298,15 @@ pub(crate) struct Writer {
 impl Inner {
     /// Runs `f` under the writer lock, then submits its deferred tasks.
     #[inline(always)]
-    pub(crate) fn locked<T>(&self, f: impl FnOnce(&mut Writer, &mut Deferred) -> Result<T>) -> Result<T> {
-        let mut deferred = Deferred::default();
+    pub(crate) fn locked<T>(&self, f: impl FnOnce(&mut Writer) -> Result<T>) -> Result<T> {
         let mut writer = self.writer.lock();
         let before = writer.observer.as_ref().map(|_| self.marks().high_watermark.offset);
         // Build the result in place: it is as large as an error, so each move would be a sizable copy.
         let result = match self.check_health() {
-            Ok(()) => self.fence.guarding(|| f(&mut writer, &mut deferred)),
+            Ok(()) => self.fence.guarding(|| f(&mut writer)),
             Err(offline) => Err(offline),
         };
+        let deferred = std::mem::take(&mut writer.deferred);
         self.note(&result);
         if let (Some(before), Some(observer)) = (before, &writer.observer) {
             let now = self.marks().high_watermark.offset;
@@ -319,10 +321,7 @@ impl Inner {
     }
 
     /// Like [`locked`](Self::locked), but also allows `f` to remove, rename or truncate sealed segments.
-    pub(crate) fn locked_with_sealed<T>(
-        &self,
-        f: impl FnOnce(&mut Writer, &mut Deferred) -> Result<T>,
-    ) -> Result<T> {
+    pub(crate) fn locked_with_sealed<T>(&self, f: impl FnOnce(&mut Writer) -> Result<T>) -> Result<T> {
         let _sealed = self.sealed.lock();
         self.locked(f)
     }

@@ -68,7 +68,7 @@ impl<'a> RepairLog<'a> {
         let log = &self.0.inner;
         let names = log.backend.names();
 
-        log.locked(|_, _| {
+        log.locked(|_| {
             log.check_writable()?;
             if names.stat(&log.dir)?.is_none() {
                 let dir = log.shared.as_ref();
@@ -117,7 +117,7 @@ impl RepairLock<'_> {
     /// Completes the queued writes of `segment`. Returns its size, and the offset at which it should end.
     pub fn write_out(&self, segment: &Segment) -> Result<(u64, Offset)> {
         let log = self.log;
-        log.locked(|_, _| {
+        log.locked(|_| {
             log.check_writable()?;
             write_out(log, segment)?;
 

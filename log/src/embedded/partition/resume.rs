@@ -57,7 +57,7 @@ impl Inner {
 
     /// Takes a point at the end of the segments, and writes the producer snapshot that it needs.
     pub(crate) fn take_resume_point(self: &Arc<Self>) -> Result<Option<UnsyncedPoint>> {
-        self.locked(|writer, _| {
+        self.locked(|writer| {
             self.check_writable()?;
             let (segment, marks) = (self.active()?, self.marks());
             let point = segment.resume_point().map_err(|e| self.wrap(e))?;

@@ -135,7 +135,7 @@ impl StoreLog {
 
     /// Writes the leader epoch checkpoint now. A new log start offset otherwise reaches it in the background.
     pub fn sync_epochs(&self) -> Result<()> {
-        self.inner.locked(|_, _| {
+        self.inner.locked(|_| {
             self.inner.check_writable()?;
             self.inner.write_epochs()
         })

@@ -253,7 +253,7 @@ impl Inner {
 
     /// Replaces the transaction index of the segment at `base`, if the log still has it.
     fn rebuild_aborted(&self, base: Offset) -> Result<()> {
-        self.locked_with_sealed(|_, _| {
+        self.locked_with_sealed(|_| {
             self.check_writable()?;
             let segments = self.segments();
             let Some(segment) = segments.get(base) else { return Ok(()) };

@@ -25,7 +25,6 @@ use tracing::info;
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::append_cache::AppendCache;
-use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::group_commit::FlushHandle;
 use crate::kafka::partition::headroom::are_tombstones;
 use crate::kafka::partition::producer_tracking::ProducerCheck;
@@ -291,7 +290,7 @@ impl Log {
             self.claim_space(batches.len(), || are_tombstones(&batches))?;
         }
 
-        log.locked(|writer, deferred| {
+        log.locked(|writer| {
             log.check_changeable(writer)?;
             let mut cache = log.take_append_cache(writer)?;
 
@@ -306,7 +305,7 @@ impl Log {
                 }
             }
 
-            log.complete_append(writer, deferred, batches.freeze(), &seen, (origin, request), cache)
+            log.complete_append(writer, batches.freeze(), &seen, (origin, request), cache)
         })
     }
 
@@ -327,7 +326,7 @@ impl Log {
         hooks::write_tail(log)?;
         self.claim_space(size, || are_tombstones(&bytes[..size]))?;
 
-        log.locked(|writer, deferred| {
+        log.locked(|writer| {
             if size as u64 > log.batch_size_max() {
                 log.check_sizes(&bytes[..size])?;
             }
@@ -351,7 +350,7 @@ impl Log {
 
             let origin = (Origin::Client, TransactionRequest::default());
             let lent = Lent { frozen: std::mem::take(bytes).freeze(), owner: bytes };
-            log.complete_append(writer, deferred, lent.frozen.slice(..size), &seen, origin, cache)
+            log.complete_append(writer, lent.frozen.slice(..size), &seen, origin, cache)
         })
     }
 
@@ -392,23 +391,21 @@ impl Inner {
     fn complete_append(
         self: &Arc<Self>,
         writer: &mut Writer,
-        deferred: &mut Deferred,
         batches: Bytes,
         seen: &Analysis,
         source: (Origin, TransactionRequest),
         cache: Box<AppendCache>,
     ) -> Result<Appended> {
         if seen.may_change_epochs(&cache) {
-            return self.append_in_new_epoch(writer, deferred, batches, seen, source, cache);
+            return self.append_in_new_epoch(writer, batches, seen, source, cache);
         }
-        self.run_append_steps(writer, deferred, batches, seen, source, cache)
+        self.run_append_steps(writer, batches, seen, source, cache)
     }
 
     #[cold]
     fn append_in_new_epoch(
         self: &Arc<Self>,
         writer: &mut Writer,
-        deferred: &mut Deferred,
         batches: Bytes,
         seen: &Analysis,
         source: (Origin, TransactionRequest),
@@ -417,9 +414,9 @@ impl Inner {
         let epochs = self.epochs.read().clone();
         let log_end = cache.log_end;
 
-        let appended = self.run_append_steps(writer, deferred, batches, seen, source, cache);
+        let appended = self.run_append_steps(writer, batches, seen, source, cache);
         if appended.is_err() && self.log_end() == log_end && *self.epochs.read() != epochs {
-            self.set_epochs(writer, deferred, epochs);
+            self.set_epochs(writer, epochs);
         }
         appended
     }
@@ -429,14 +426,13 @@ impl Inner {
     fn run_append_steps(
         self: &Arc<Self>,
         writer: &mut Writer,
-        deferred: &mut Deferred,
         batches: Bytes,
         seen: &Analysis,
         (origin, request): (Origin, TransactionRequest),
         mut cache: Box<AppendCache>,
     ) -> Result<Appended> {
         let (end, check) =
-            self.prepare_write(writer, deferred, &mut cache, &batches, seen, (origin, request))?;
+            self.prepare_write(writer, &mut cache, &batches, seen, (origin, request))?;
         let update = match check {
             ProducerCheck::Append(update) => update,
             ProducerCheck::Duplicate(batch) => {
@@ -447,7 +443,7 @@ impl Inner {
 
         let written = self.write_batches(&cache.active, end, batches, seen.last_offset)?;
 
-        self.publish_append(writer, deferred, cache, seen, written, update)
+        self.publish_append(writer, cache, seen, written, update)
     }
 
     pub(crate) fn follow(self: &Arc<Self>, batches: Bytes, leader_epoch: LeaderEpoch) -> Result<Appended> {
@@ -461,16 +457,16 @@ impl Inner {
         }
         let batches = batches.slice(..seen.valid_bytes);
 
-        self.locked(|writer, deferred| {
+        self.locked(|writer| {
             self.check_changeable(writer)?;
             let cache = self.take_append_cache(writer)?;
             self.check_preassigned(cache.log_end, &seen, &batches)?;
 
             if seen.first_offset.is_none() && seen.last_offset.relative_to(seen.first()).is_none() {
-                return self.append_far_apart(writer, deferred, batches, &seen, leader_epoch, cache);
+                return self.append_far_apart(writer, batches, &seen, leader_epoch, cache);
             }
             let origin = (Origin::Replication, TransactionRequest::default());
-            self.complete_append(writer, deferred, batches, &seen, origin, cache)
+            self.complete_append(writer, batches, &seen, origin, cache)
         })
     }
 
@@ -494,7 +490,7 @@ impl Inner {
             seen.leader_epoch.take_if(|epoch| Some(*epoch) != header.leader_epoch());
         }
 
-        let appended = self.locked(|writer, deferred| {
+        let appended = self.locked(|writer| {
             self.check_changeable(writer)?;
             let mut cache = self.take_append_cache(writer)?;
             self.check_preassigned(cache.log_end, &seen, &batches)?;
@@ -503,7 +499,7 @@ impl Inner {
             let is_oversized = batches.len() as u64 > cache.segment_size_max;
             cache.segment_size_max = cache.segment_size_max.max(batches.len() as u64);
             let origin = (Origin::Replication, TransactionRequest::default());
-            let appended = self.complete_append(writer, deferred, batches, &seen, origin, cache);
+            let appended = self.complete_append(writer, batches, &seen, origin, cache);
             if is_oversized {
                 // The next append must not inherit the raised limit.
                 writer.cache = None;
@@ -522,7 +518,6 @@ impl Inner {
     fn append_far_apart(
         self: &Arc<Self>,
         writer: &mut Writer,
-        deferred: &mut Deferred,
         mut batches: Bytes,
         seen: &Analysis,
         leader_epoch: LeaderEpoch,
@@ -537,7 +532,7 @@ impl Inner {
             let near = batches.split_to(self.len_for_one_segment(&batches)?);
             let Some(part) = self.check_batches(&near, origin, leader_epoch)? else { break };
             let origin = (origin, TransactionRequest::default());
-            appended = self.complete_append(writer, deferred, near, &part, origin, cache)?;
+            appended = self.complete_append(writer, near, &part, origin, cache)?;
             cache = self.take_append_cache(writer)?;
         }
         let (max_timestamp, size) = (seen.max_timestamp, seen.valid_bytes);

@@ -10,6 +10,7 @@ use tracing::info;
 use crate::error::Result;
 use crate::kafka::partition::flush_timer::PendingFlush;
 use crate::kafka::partition::{Inner, Writer};
+use crate::kafka::producer::ProducerState;
 use crate::runtime::removals::{Owner, Removal};
 use crate::runtime::scheduler::Task;
 use crate::sync::{Ordering, current};
@@ -42,13 +43,15 @@ impl Deferred {
     pub(super) fn push_flush(&mut self, flush: PendingFlush) {
         self.0.push(Work::Flush(flush));
     }
+}
 
-    /// Calls `step` of an append, which does not wait for the tasks that it adds.
-    pub(crate) fn for_append<T>(&mut self, step: impl FnOnce(&mut Deferred) -> T) -> T {
-        let earlier = self.0.len();
+impl Writer {
+    /// Calls `step` of an append, which does not wait for the tasks that it defers.
+    pub(crate) fn for_append<T>(&mut self, step: impl FnOnce(&mut Writer) -> T) -> T {
+        let earlier = self.deferred.0.len();
         let result = step(self);
 
-        for work in &mut self.0[earlier..] {
+        for work in &mut self.deferred.0[earlier..] {
             if let Work::Task(_, when @ When::After(0), _) = work {
                 *when = When::AfterAppend;
             }
@@ -169,13 +172,13 @@ impl Inner {
     /// Renames the snapshots at `offsets` to `.deleted` now, and removes them after `file.delete.delay.ms`.
     pub(crate) fn delete_snapshots_later(
         self: &Arc<Self>,
-        writer: &mut Writer,
+        producers: &mut ProducerState,
         offsets: &[Offset],
         deferred: &mut Deferred,
     ) -> Result<()> {
         let delay = u64::try_from(self.config().file_delete_delay_ms).unwrap_or(0);
         for &offset in offsets {
-            if !writer.producers.mark_snapshot_deleted(&mut self.snapshots(), offset)? {
+            if !producers.mark_snapshot_deleted(&mut self.snapshots(), offset)? {
                 continue;
             }
             let to = self.dir.join(file_name(offset, FileKind::Snapshot, Suffix::Deleted));

@@ -22,7 +22,7 @@ impl Log {
     /// Runs `f` and marks the log closed, with no append in between. If `f` fails, the log stays open and its
     /// data directory stays online.
     pub(crate) fn close_after(&self, f: impl FnOnce() -> Result<()>) -> Result<()> {
-        self.inner.locked_with_sealed(|_, _| {
+        self.inner.locked_with_sealed(|_| {
             let done = f();
             if done.is_ok() {
                 self.inner.closed.store(true, Ordering::Release);
@@ -50,7 +50,7 @@ impl Log {
         // A log with a checkpoint file of its own records the clean close itself.
         let mut unsynced = if self.inner.recorder.has_state() { None } else { unsynced };
 
-        let closed = self.inner.locked_with_sealed(|writer, _| {
+        let closed = self.inner.locked_with_sealed(|writer| {
             if self.inner.abandoned.load(Ordering::Acquire) {
                 return Err(Error::Closed { dir: self.inner.dir.clone() });
             }

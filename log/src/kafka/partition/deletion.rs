@@ -128,7 +128,7 @@ impl Inner {
 
         self.track_health(self.recorder.store_deletion(self, offset))?;
         self.hide_before(offset);
-        self.locked(|writer, deferred| {
+        self.locked(|writer| {
             // The deletion is stored, although a follower may have lowered its high watermark since the check.
             let marks = self.marks();
             if marks.high_watermark.offset < offset && offset <= marks.log_end.offset {
@@ -136,7 +136,7 @@ impl Inner {
                 self.high_watermark_moved(writer);
             }
 
-            self.increment_log_start(writer, deferred, offset)?;
+            self.increment_log_start(writer, offset)?;
             self.tolerate_full_disk(self.recorder.start_raised(self))
         })?;
 

@@ -20,7 +20,6 @@ use kseg_io_backends::{Op, OpenHow, Verdict};
 use crate::error::{Error, Result};
 use crate::file_limits;
 use crate::kafka::leader_epoch::{EPOCH_JUMP_MAX, EpochEnd, LeaderEpochCache};
-use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::sync::Ordering;
 
@@ -52,7 +51,7 @@ impl Log {
     /// Source: Kafka `LeaderEpochFileCache.assign`.
     pub fn assign_epoch(&self, epoch: LeaderEpoch, offset: Offset) -> Result<()> {
         self.inner.write_waiting_records()?;
-        self.inner.locked(|writer, _| {
+        self.inner.locked(|writer| {
             self.inner.check_writable()?;
             self.inner.assign_epoch(writer, epoch, offset)?;
             // An append may have added this epoch.
@@ -198,34 +197,24 @@ impl Inner {
     }
 
     /// Removes the epochs that start at or after `end`.
-    pub(crate) fn truncate_epochs(
-        self: &Arc<Self>,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-        end: Offset,
-    ) {
+    pub(crate) fn truncate_epochs(self: &Arc<Self>, writer: &mut Writer, end: Offset) {
         if self.epochs.write().truncate_from_end(end) {
             writer.has_stale_epoch_file = true;
-            self.write_epochs_later(deferred);
+            self.write_epochs_later(writer);
         }
     }
 
     /// Replaces the epochs. Their file follows in the background, or else before the next append.
-    pub(crate) fn set_epochs(
-        self: &Arc<Self>,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-        epochs: LeaderEpochCache,
-    ) {
+    pub(crate) fn set_epochs(self: &Arc<Self>, writer: &mut Writer, epochs: LeaderEpochCache) {
         *self.epochs.write() = epochs;
         writer.has_stale_epoch_file = true;
-        self.write_epochs_later(deferred);
+        self.write_epochs_later(writer);
     }
 
     /// Stores the epochs of `source`, whose batches this log has copied. Those do not show an epoch without records.
     pub(crate) fn take_epochs_of(self: &Arc<Self>, source: &Inner) -> Result<()> {
         let epochs = source.epochs.read().clone();
-        self.locked(|writer, _| {
+        self.locked(|writer| {
             let copied = self.epochs.read().clone();
             let latest = |epochs: &LeaderEpochCache| epochs.latest().map(|entry| entry.epoch);
             // The source's file may lack epochs that its batches have.
@@ -280,7 +269,6 @@ impl Inner {
     pub(crate) fn assign_epoch_of_batch(
         self: &Arc<Self>,
         writer: &mut Writer,
-        deferred: &mut Deferred,
         epoch: LeaderEpoch,
         offset: Offset,
     ) -> Result<()> {
@@ -293,7 +281,7 @@ impl Inner {
 
         self.assign_in_memory(epoch, offset)?;
         self.has_unwritten_epoch.store(true, Ordering::Release);
-        deferred.for_append(|deferred| self.write_epochs_later(deferred));
+        writer.for_append(|writer| self.write_epochs_later(writer));
         Ok(())
     }
 
@@ -329,7 +317,7 @@ impl Inner {
     ///
     /// On a full disk, a store saves its reserve and leaves the file as it is, if the start file shows the deletion. Each
     /// open trims the epochs again.
-    pub(crate) fn trim_epochs(self: &Arc<Self>, start: Offset, deferred: &mut Deferred) {
+    pub(crate) fn trim_epochs(self: &Arc<Self>, writer: &mut Writer, start: Offset) {
         let has_changed = self.epochs.write().truncate_from_start(start);
         let saves_space = || {
             self.mode.is_only_copy()
@@ -337,13 +325,13 @@ impl Inner {
                 && self.has_less_space_than(TRIM_SPACE_MIN)
         };
         if has_changed && !saves_space() {
-            self.write_epochs_later(deferred);
+            self.write_epochs_later(writer);
         }
     }
 
     /// Writes the epoch checkpoint in the background. Until then, the file may have stale epochs outside the log.
-    pub(crate) fn write_epochs_later(self: &Arc<Self>, deferred: &mut Deferred) {
-        self.defer_file_task(deferred, "leader-epoch-cache-flush", |log| {
+    pub(crate) fn write_epochs_later(self: &Arc<Self>, writer: &mut Writer) {
+        self.defer_file_task(&mut writer.deferred, "leader-epoch-cache-flush", |log| {
             match log.write_epochs() {
                 // The directory has been deleted.
                 Err(Error::Io(error)) if error.verdict() == Verdict::Absent => Ok(()),

@@ -12,7 +12,7 @@ use crate::kafka::config::LogConfig;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::{Inner, Writer};
-use crate::sync::Instant;
+use crate::sync::{Instant, MutexGuard};
 
 const TASK: &str = "flush-interval";
 /// The shortest time between a failed flush and the next one.
@@ -98,28 +98,27 @@ impl Inner {
 
     /// Ends any earlier timer, and starts one for the current `flush.ms` if the log is not durable.
     pub(super) fn restart_flush_timer(self: &Arc<Self>) {
-        let mut deferred = Deferred::default();
         let mut writer = self.writer.lock();
         writer.flush_timer = FlushTimer { generation: writer.flush_timer.generation + 1, is_running: false };
-        self.start_flush_timer(&mut writer, &mut deferred, |interval_ms| interval_ms);
-        drop(writer);
-
-        self.submit_deferred(deferred);
+        self.start_flush_timer(writer, |interval_ms| interval_ms);
     }
 
-    /// Starts the timer if the log needs a flush. `delay_ms` computes the delay from `flush.ms`.
+    /// Starts the timer if the log needs a flush, and unlocks `writer`. `delay_ms` computes the delay from `flush.ms`.
     fn start_flush_timer(
         self: &Arc<Self>,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
+        mut writer: MutexGuard<'_, Writer>,
         delay_ms: impl FnOnce(u64) -> u64,
     ) {
         let FlushPolicy::After(interval_ms) = self.flush_policy(&self.config()) else { return };
 
+        let mut deferred = Deferred::default();
         let marks = self.marks();
         if marks.durable < marks.log_end.offset && self.check_usable().is_ok() {
-            writer.flush_timer.start(self, delay_ms(interval_ms), deferred);
+            writer.flush_timer.start(self, delay_ms(interval_ms), &mut deferred);
         }
+        drop(writer);
+
+        self.submit_deferred(deferred);
     }
 
     fn flush_for_timer(self: &Arc<Self>, generation: u64) {
@@ -135,14 +134,10 @@ impl Inner {
         let delay_ms = |interval_ms: u64| {
             if is_flushed { interval_ms.saturating_sub(passed_ms) } else { interval_ms.max(AFTER_FAILURE_MS) }
         };
-        let mut deferred = Deferred::default();
         let mut writer = self.writer.lock();
         if writer.flush_timer.end(generation) {
-            self.start_flush_timer(&mut writer, &mut deferred, delay_ms);
+            self.start_flush_timer(writer, delay_ms);
         }
-        drop(writer);
-
-        self.submit_deferred(deferred);
     }
 
     /// Flushes the segments, and returns whether that has succeeded. The records of a tail are durable in the journal.

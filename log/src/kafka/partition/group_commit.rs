@@ -421,7 +421,7 @@ impl Log {
     /// the drop of a [`BatchWriter`](crate::BatchWriter) has lost records.
     #[doc(hidden)]
     pub fn durability(&self) -> Result<FlushHandle> {
-        self.inner.locked(|_, _| {
+        self.inner.locked(|_| {
             self.inner.check_writable()?;
             self.inner.check_no_dropped_records()?;
             Ok(self.inner.register_durability(self.inner.log_end()))

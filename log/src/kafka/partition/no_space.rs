@@ -50,7 +50,6 @@ use kseg_segment::{FileKind, Segment, Suffix, file_name};
 
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
-use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::replay_warnings::ReplayWarnings;
 use crate::kafka::partition::retention::RetentionReport;
 use crate::kafka::partition::roll::Sealed;
@@ -77,11 +76,11 @@ impl Inner {
         }
         // Recovery empties a log that ends below its start.
         if offset > self.marks().durable {
-            self.locked(|_, _| self.check_writable().and_then(|()| self.write_or_clear_new_epochs()))?;
+            self.locked(|_| self.check_writable().and_then(|()| self.write_or_clear_new_epochs()))?;
             self.flush_for(self.log_end())?;
         }
 
-        self.locked_with_sealed(|writer, deferred| {
+        self.locked_with_sealed(|writer| {
             self.check_changeable(writer)?;
             let segments = self.segments();
             let frees_segment = segments.floor_index(offset) > Some(0) || offset == self.log_end();
@@ -89,7 +88,7 @@ impl Inner {
                 return Err(full);
             }
 
-            self.increment_log_start(writer, deferred, offset)?;
+            self.increment_log_start(writer, offset)?;
             if self.recorder.has_state() {
                 match self.recorder.start_raised(self) {
                     Err(error) if error.is_disk_full() => {}
@@ -98,7 +97,7 @@ impl Inner {
             }
 
             self.settle_swap()?;
-            self.delete_below_start(writer, deferred, &mut RetentionReport::default())?;
+            self.delete_below_start(writer, &mut RetentionReport::default())?;
             self.sync_removal()?;
             if self.log_start_to_store(offset).is_none() {
                 return Ok(());
@@ -118,10 +117,10 @@ impl Inner {
     fn delete_all_segments(self: &Arc<Self>) -> Result<()> {
         self.delete_checked(self.log_end())?;
 
-        self.locked_with_sealed(|writer, deferred| {
+        self.locked_with_sealed(|writer| {
             self.check_changeable(writer)?;
             self.settle_swap()?;
-            self.delete_below_start(writer, deferred, &mut RetentionReport::default())
+            self.delete_below_start(writer, &mut RetentionReport::default())
         })
     }
 
@@ -133,14 +132,10 @@ impl Inner {
     }
 
     /// Rolls, so that the active segment can be deleted. Returns `false` if the deletion of the others must free space first.
-    pub(super) fn roll_for_deletion(
-        self: &Arc<Self>,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-    ) -> Result<bool> {
+    pub(super) fn roll_for_deletion(self: &Arc<Self>, writer: &mut Writer) -> Result<bool> {
         let can_wait = !self.mode.has_reserve() && self.segments().as_slice().len() > 1;
         let prepared = if self.syncs_before_roll() { self.write_or_clear_new_epochs() } else { Ok(()) };
-        match prepared.and_then(|()| self.roll_as(writer, deferred, None, Sealed::Obsolete)) {
+        match prepared.and_then(|()| self.roll_as(writer, None, Sealed::Obsolete)) {
             Err(error) if error.is_disk_full() && can_wait => {
                 self.background_errors.note("roll", Err::<(), _>(error));
                 Ok(false)

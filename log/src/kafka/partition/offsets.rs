@@ -10,7 +10,6 @@ use crate::embedded::hooks;
 use crate::error::Error;
 use crate::error::Result;
 use crate::kafka::dir_shared::mode::Mode;
-use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::Marks;
 use crate::kafka::partition::{Inner, Log, Writer};
 
@@ -81,8 +80,8 @@ impl Log {
         if self.inner.has_waiting_records_before(offset) {
             self.inner.write_waiting_records()?;
         }
-        self.inner.locked(|writer, deferred| {
-            let moved = self.inner.increment_log_start(writer, deferred, offset)?;
+        self.inner.locked(|writer| {
+            let moved = self.inner.increment_log_start(writer, offset)?;
             self.inner.tolerate_full_disk(self.inner.recorder.start_raised(&self.inner))?;
             Ok(moved)
         })
@@ -121,7 +120,7 @@ impl Inner {
     }
 
     fn move_high_watermark(&self, target: impl Fn(&Marks) -> Offset) -> Offset {
-        let set = self.locked(|writer, _| Ok(self.set_high_watermark(writer, target)));
+        let set = self.locked(|writer| Ok(self.set_high_watermark(writer, target)));
         // The update fails if the directory is offline. Return the unchanged value.
         set.unwrap_or_else(|_| self.marks().high_watermark.offset)
     }
@@ -155,12 +154,7 @@ impl Inner {
         set
     }
 
-    pub(crate) fn increment_log_start(
-        self: &Arc<Self>,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-        offset: Offset,
-    ) -> Result<bool> {
+    pub(crate) fn increment_log_start(self: &Arc<Self>, writer: &mut Writer, offset: Offset) -> Result<bool> {
         self.check_changeable(writer)?;
         let not_tiered = self.check_not_tiered();
         // Recovery empties a log that ends below its start, and a replay could not restore a batch that spans it.
@@ -181,7 +175,7 @@ impl Inner {
             marks.recovery_point = marks.recovery_point.max(offset);
         }
         info!(dir = %self.dir.display(), offset = offset.get(), "log start offset raised");
-        self.trim_epochs(offset, deferred);
+        self.trim_epochs(writer, offset);
         writer.producers.log_start_moved(offset);
         self.refresh_first_unstable(writer, before.high_watermark.offset);
         Ok(true)

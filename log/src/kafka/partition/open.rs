@@ -76,7 +76,6 @@ use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::leader_epoch::LeaderEpochCache;
-use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::epochs::EpochFile;
 use crate::kafka::partition::epochs::FIRST_EPOCH;
 use crate::kafka::partition::fence::Fence;
@@ -688,7 +687,7 @@ impl Inner {
             *self.epoch_file.lock() = EpochFile::Empty;
         }
 
-        self.locked(|writer, deferred| {
+        self.locked(|writer| {
             let mut loading = Loading {
                 log: self,
                 mode,
@@ -714,7 +713,7 @@ impl Inner {
                 complete_from: None,
             };
             let loaded =
-                loading.finish_swaps(entries).and_then(|files| loading.load(writer, deferred, kind, &files));
+                loading.finish_swaps(entries).and_then(|files| loading.load(writer, kind, &files));
             let loaded = loaded.and_then(|()| {
                 let Some(checkpoint) = checkpoint else { return Ok(()) };
                 self.marks.write().set_high_watermark(checkpoint.high_watermark);
@@ -837,13 +836,7 @@ impl Loading<'_> {
     }
 
     /// Opens and recovers the segments, then initializes the offsets, leader epochs and producer state.
-    fn load(
-        &mut self,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-        kind: DirKind,
-        files: &[SegmentFile],
-    ) -> Result<()> {
+    fn load(&mut self, writer: &mut Writer, kind: DirKind, files: &[SegmentFile]) -> Result<()> {
         self.check_listed_segments(files)?;
         self.check_needed_snapshot(files)?;
         self.open_segments(files)?;
@@ -857,7 +850,7 @@ impl Loading<'_> {
             self.set_aside_superseded()?;
             self.verify_log_tail()?;
         }
-        let known_end = self.split_and_recover(writer, deferred, kind)?;
+        let known_end = self.split_and_recover(writer, kind)?;
         self.check_recovered_segments(known_end)?;
         self.rebuild_unsynced_indexes()?;
 
@@ -900,9 +893,9 @@ impl Loading<'_> {
 
         // Recovery has found the epochs of its segments, unless the file already had later ones.
         if had_epochs || recovered_from > log_start {
-            self.restore_epochs(writer, deferred, log_start..log_end)?;
+            self.restore_epochs(writer, log_start..log_end)?;
         }
-        self.fit_epochs(writer, deferred, log_end);
+        self.fit_epochs(writer, log_end);
         {
             let mut marks = log.marks.write();
             marks.log_start = log_start;
@@ -961,12 +954,7 @@ impl Loading<'_> {
     }
 
     /// Splits overflowing segments and recovers the unflushed ones. Returns the log end offset if that has found it.
-    fn split_and_recover(
-        &mut self,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-        kind: DirKind,
-    ) -> Result<Option<Offset>> {
+    fn split_and_recover(&mut self, writer: &mut Writer, kind: DirKind) -> Result<Option<Offset>> {
         let stored_start = self.log_start;
         if self.log.is_tiered()
             && let Some(first) = self.log.segments().first_base()
@@ -976,12 +964,12 @@ impl Loading<'_> {
         }
         let known_end = loop {
             while let Some(split) = self.split_one()? {
-                self.finish_split(split, deferred)?;
+                self.finish_split(split, &mut writer.deferred)?;
             }
             self.rebuild_missing(writer)?;
             let known_end = if kind == DirKind::Deleted { None } else { self.recover(writer)? };
             let Some(split) = self.overflowed.take() else { break known_end };
-            self.finish_split(split, deferred)?;
+            self.finish_split(split, &mut writer.deferred)?;
             self.report.recovered.clear();
         };
         self.log_start = stored_start;
@@ -1014,12 +1002,7 @@ impl Loading<'_> {
     /// Finds the leader epochs of the `offsets` before the first known one.
     ///
     /// The epoch file may be lost. It also drops deleted offsets at once, which a crash can bring back.
-    fn restore_epochs(
-        &self,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-        offsets: Range<Offset>,
-    ) -> Result<()> {
+    fn restore_epochs(&self, writer: &mut Writer, offsets: Range<Offset>) -> Result<()> {
         let log = self.log;
         let known = log.epochs.read().entries().to_vec();
         let unknown =
@@ -1038,7 +1021,7 @@ impl Loading<'_> {
                     let _ = epochs.assign(entry.epoch, entry.start_offset);
                 }
                 info!(dir = %log.dir.display(), "rebuilt missing leader epochs from the batches");
-                log.set_epochs(writer, deferred, epochs);
+                log.set_epochs(writer, epochs);
             }
             Err(error @ kseg_segment::Error::Corrupt { .. }) => {
                 log.background_errors.note("rebuild-leader-epochs", Err::<(), _>(log.wrap(error)));
@@ -1049,17 +1032,17 @@ impl Loading<'_> {
     }
 
     /// Removes the leader epochs that are outside the log.
-    fn fit_epochs(&self, writer: &mut Writer, deferred: &mut Deferred, log_end: Offset) {
+    fn fit_epochs(&self, writer: &mut Writer, log_end: Offset) {
         let log = self.log;
         // Removing the first epoch of an empty log and adding it again would take four syncs.
         let keeps_epoch = log_end == self.log_start
             && log.mode.is_only_copy()
             && log.epochs.read().latest() == Some(EpochEntry { start_offset: log_end, ..FIRST_EPOCH });
         if !keeps_epoch {
-            log.truncate_epochs(writer, deferred, log_end);
+            log.truncate_epochs(writer, log_end);
         }
         if !log.is_tiered() {
-            log.trim_epochs(self.log_start, deferred);
+            log.trim_epochs(writer, self.log_start);
         }
     }
 

@@ -26,10 +26,10 @@ impl Inner {
 
     /// Rolls if the append would.
     pub(super) fn roll_before(self: &Arc<Self>, append: PlannedAppend) -> Result<()> {
-        self.locked(|writer, deferred| {
+        self.locked(|writer| {
             self.check_changeable(writer)?;
             if self.needs_roll(writer, append)? {
-                self.roll_for_append(writer, deferred, None)?;
+                self.roll_for_append(writer, None)?;
             }
             Ok(())
         })

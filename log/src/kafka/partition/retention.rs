@@ -12,7 +12,6 @@ use tracing::info;
 
 use crate::error::{Error, PolicyReason, Result};
 use crate::files::offloaded::Offloaded;
-use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::retention::policy::{KeepReason, RetentionLimit, SegmentFacts, plan_retention};
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::sync::Ordering;
@@ -31,7 +30,7 @@ pub struct RetentionReport {
 impl Log {
     /// Deletes the segments below the log start offset, and with `apply_limits` those that retention selects.
     pub(crate) fn apply_retention(&self, apply_limits: bool) -> Result<RetentionReport> {
-        self.inner.locked_with_sealed(|writer, deferred| {
+        self.inner.locked_with_sealed(|writer| {
             self.inner.check_writable()?;
             self.inner.settle_swap()?;
             let config = self.inner.config();
@@ -39,7 +38,7 @@ impl Log {
             if config.remote_storage_enable {
                 return Ok(done);
             }
-            self.inner.delete_below_start(writer, deferred, &mut done)?;
+            self.inner.delete_below_start(writer, &mut done)?;
             // Only its store knows which segments of an offloaded partition are archived.
             let marker = self.inner.dir.join(Offloaded::FILE_NAME);
             let has_limit = config.retention_ms >= 0 || config.retention_bytes >= 0;
@@ -49,19 +48,12 @@ impl Log {
                 && self.inner.backend.names().stat(&marker)?.is_none()
             {
                 let total = self.inner.segments().size();
-                self.inner.retain(
-                    writer,
-                    deferred,
-                    RetentionLimit::Size { total, limit: config.retention_bytes },
-                    &mut done,
-                )?;
+                let by_size = RetentionLimit::Size { total, limit: config.retention_bytes };
+                self.inner.retain(writer, by_size, &mut done)?;
+
                 let now_ms = self.inner.clock.now_ms();
-                self.inner.retain(
-                    writer,
-                    deferred,
-                    RetentionLimit::Time { now_ms, limit_ms: config.retention_ms },
-                    &mut done,
-                )?;
+                let by_time = RetentionLimit::Time { now_ms, limit_ms: config.retention_ms };
+                self.inner.retain(writer, by_time, &mut done)?;
             }
             Ok(done)
         })
@@ -99,14 +91,14 @@ impl Log {
             return self.delete_records_before_durable(end);
         }
 
-        log.locked(|writer, deferred| {
+        log.locked(|writer| {
             let marks = log.marks();
             let high_watermark = marks.high_watermark.offset;
             let offset = offset.unwrap_or(high_watermark);
             if offset < Offset::ZERO {
                 return Err(log.out_of_range(offset, marks.log_start, high_watermark));
             }
-            log.increment_log_start(writer, deferred, offset)?;
+            log.increment_log_start(writer, offset)?;
             log.tolerate_full_disk(log.recorder.start_raised(log))?;
             Ok(log.marks().log_start)
         })
@@ -133,19 +125,17 @@ impl Inner {
     pub(super) fn delete_below_start(
         self: &Arc<Self>,
         writer: &mut Writer,
-        deferred: &mut Deferred,
         done: &mut RetentionReport,
     ) -> Result<()> {
         if self.needs_space_of_active() {
-            self.roll_for_deletion(writer, deferred)?;
+            self.roll_for_deletion(writer)?;
         }
-        self.retain(writer, deferred, RetentionLimit::StartOffset(self.marks().log_start), done)
+        self.retain(writer, RetentionLimit::StartOffset(self.marks().log_start), done)
     }
 
     fn retain(
         self: &Arc<Self>,
         writer: &mut Writer,
-        deferred: &mut Deferred,
         limit: RetentionLimit,
         done: &mut RetentionReport,
     ) -> Result<()> {
@@ -178,13 +168,13 @@ impl Inner {
         if let Some((base, why)) = decision.held_back {
             done.held_back.push((limit, base, why));
         }
-        let keeps_active = decision.count == list.len() && !self.roll_for_deletion(writer, deferred)?;
+        let keeps_active = decision.count == list.len() && !self.roll_for_deletion(writer)?;
         let count = decision.count - usize::from(keeps_active);
         if count > 0 {
             let gone = &list[..count];
             let bases: Vec<i64> = gone.iter().map(|s| s.base_offset().get()).collect();
             info!(dir = %self.dir.display(), ?bases, ?limit, "deleting segments");
-            self.delete_oldest(writer, deferred, gone)?;
+            self.delete_oldest(writer, gone)?;
         }
         done.deleted += count;
         Ok(())
@@ -241,12 +231,7 @@ impl Inner {
         Ok((read == timestamp.len()).then(|| i64::from_be_bytes(timestamp)))
     }
 
-    fn delete_oldest(
-        self: &Arc<Self>,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-        oldest: &[Arc<Segment>],
-    ) -> Result<()> {
+    fn delete_oldest(self: &Arc<Self>, writer: &mut Writer, oldest: &[Arc<Segment>]) -> Result<()> {
         // A roll may have replaced an empty active segment in place; that one is no longer in the list.
         let segments = self.segments();
         let gone: Vec<_> = oldest
@@ -261,11 +246,11 @@ impl Inner {
             if !writer.producers.is_empty() && start >= self.marks().durable {
                 self.sync_snapshot(start)?;
             }
-            self.increment_log_start(writer, deferred, start)?;
+            self.increment_log_start(writer, start)?;
             self.need_snapshot_at(writer, start)?;
         }
         self.recorder.before_deleting_segments(self)?;
-        self.removing_oldest(|| self.remove_from_start(writer, deferred, gone.clone()))?;
+        self.removing_oldest(|| self.remove_from_start(writer, gone.clone()))?;
 
         if let Some(snapshot) = unsaved {
             self.background_errors.note("producer-snapshot", self.save_snapshot_in(writer, &gone, snapshot));
@@ -274,12 +259,7 @@ impl Inner {
     }
 
     /// Renames the files of the first segments, which are below the log start, and takes them out of the list.
-    fn remove_from_start(
-        self: &Arc<Self>,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-        mut gone: Vec<Arc<Segment>>,
-    ) -> Result<()> {
+    fn remove_from_start(self: &Arc<Self>, writer: &mut Writer, mut gone: Vec<Arc<Segment>>) -> Result<()> {
         let segments = self.segments();
         let mut bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
         let without = |bases: &[Offset]| segments.without(|s| bases.binary_search(&s.base_offset()).is_ok());
@@ -311,8 +291,8 @@ impl Inner {
         gone.truncate(left);
         bases.truncate(left);
         *self.segments.write() = Arc::new(without(&bases));
-        self.delete_later(gone, deferred)?;
-        self.delete_snapshots_later(writer, &bases, deferred)?;
+        self.delete_later(gone, &mut writer.deferred)?;
+        self.delete_snapshots_later(&mut writer.producers, &bases, &mut writer.deferred)?;
         if let Some(&last) = bases.last() {
             self.forget_unsynced_rolls(..=last)?;
         }

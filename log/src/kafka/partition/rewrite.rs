@@ -171,7 +171,7 @@ impl Rewrite<'_> {
     /// which is also recorded in [`last_background_error`](Log::last_background_error).
     pub fn remove_unfinished_replacements(&self) -> Result<usize> {
         let log = &self.log.inner;
-        log.locked_with_sealed(|_, _| {
+        log.locked_with_sealed(|_| {
             log.check_writable()?;
             log.settle_swap()?;
             log.rewrites.lock().void_all();

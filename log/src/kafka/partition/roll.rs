@@ -42,10 +42,10 @@ impl Log {
     /// Source: Kafka `UnifiedLog.roll`, `LocalLog.roll`.
     pub fn roll(&self, expected: Option<Offset>) -> Result<Offset> {
         self.inner.write_waiting_records()?;
-        self.inner.locked(|writer, deferred| {
+        self.inner.locked(|writer| {
             self.inner.check_changeable(writer)?;
             writer.rolled_for_append = None;
-            self.inner.roll(writer, deferred, expected)
+            self.inner.roll(writer, expected)
         })
     }
 
@@ -66,10 +66,10 @@ impl Log {
 
     /// Raises the log end to `offset` by rolling there, which preserves a trailing gap in the offsets.
     pub(crate) fn end_at(&self, offset: Offset) -> Result<()> {
-        self.inner.locked(|writer, deferred| {
+        self.inner.locked(|writer| {
             self.inner.check_writable()?;
             if self.inner.log_end() < offset {
-                let base = self.inner.roll(writer, deferred, Some(offset))?;
+                let base = self.inner.roll(writer, Some(offset))?;
                 self.inner.marks.write().set_log_end(base, LogPosition { segment: base, position: 0 });
             }
             Ok(())
@@ -82,11 +82,10 @@ impl Inner {
     pub(crate) fn roll_for_append(
         self: &Arc<Self>,
         writer: &mut Writer,
-        deferred: &mut Deferred,
         expected: Option<Offset>,
     ) -> Result<Offset> {
         writer.rolled_for_append = expected;
-        let base = deferred.for_append(|deferred| self.roll(writer, deferred, expected))?;
+        let base = writer.for_append(|writer| self.roll(writer, expected))?;
 
         if let Some(dir) = &self.shared
             && !self.syncs_before_roll()
@@ -96,21 +95,15 @@ impl Inner {
         Ok(base)
     }
 
-    pub(crate) fn roll(
-        self: &Arc<Self>,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-        expected: Option<Offset>,
-    ) -> Result<Offset> {
+    pub(crate) fn roll(self: &Arc<Self>, writer: &mut Writer, expected: Option<Offset>) -> Result<Offset> {
         let marks = self.marks();
         let sealed = if marks.log_start >= marks.log_end.offset { Sealed::Obsolete } else { Sealed::Kept };
-        self.roll_as(writer, deferred, expected, sealed)
+        self.roll_as(writer, expected, sealed)
     }
 
     pub(super) fn roll_as(
         self: &Arc<Self>,
         writer: &mut Writer,
-        deferred: &mut Deferred,
         expected: Option<Offset>,
         sealed: Sealed,
     ) -> Result<Offset> {
@@ -148,7 +141,7 @@ impl Inner {
             if is_only {
                 self.begin_replacement(base)?;
             }
-            let replaced = self.replace_empty(active, deferred);
+            let replaced = self.replace_empty(active, &mut writer.deferred);
             if is_only && !self.fence.is_set() {
                 let synced = self.backend.names().sync_dir(&self.dir).map_err(Error::Io);
                 self.finish_or_fence(synced.and_then(|()| self.end_restart(base)))?;
@@ -222,7 +215,7 @@ impl Inner {
         self.high_watermark_moved(writer);
         info!(dir = %self.dir.display(), base = base.get(), "segment rolled");
         let log = Arc::downgrade(self);
-        deferred.push("flush-log", 0, move || {
+        writer.deferred.push("flush-log", 0, move || {
             let Some(log) = log.upgrade() else { return };
             // A closed log is already flushed or deleted.
             let closed = || log.closed.load(Ordering::Acquire);
@@ -244,7 +237,7 @@ impl Inner {
                 log.background_errors.note("flush-log", flushed);
             }
         });
-        self.recorder.rolled(self, deferred);
+        self.recorder.rolled(self, &mut writer.deferred);
         if self.mode.is_only_copy() {
             // A lack of descriptors must refuse the append that has caused the roll before it is written.
             self.sync_dir_changes()?;

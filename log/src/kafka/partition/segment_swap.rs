@@ -242,7 +242,7 @@ impl Inner {
         new: &[Finished],
         prepared: Result<()>,
     ) -> Result<()> {
-        let there = self.locked(|writer, _| {
+        let there = self.locked(|writer| {
             self.check_writable()?;
             Ok(self.unchanged_segments(writer, old))
         })?;
@@ -463,7 +463,7 @@ impl Inner {
         };
         self.has_unsettled_swap.store(!is_synced, Ordering::Relaxed);
 
-        self.locked(|writer, _| {
+        self.locked(|writer| {
             // Update the list, then the marks. A reader that sees different swap counts retries.
             let list = Arc::new(self.segments().swapped(&old, segments));
             let swaps = list.swaps();
@@ -473,7 +473,7 @@ impl Inner {
             let lost: Vec<Offset> =
                 gone.iter().copied().filter(|base| new.iter().all(|n| n.base != *base)).collect();
             // A failure here only leaves unused files.
-            let deleted = self.delete_snapshots_later(writer, &lost, later);
+            let deleted = self.delete_snapshots_later(&mut writer.producers, &lost, later);
             self.background_errors.note("delete-producer-snapshot", deleted);
             Ok(())
         })?;

@@ -181,7 +181,7 @@ impl Log {
     /// writable. [`Error::Io`](crate::Error::Io) if the write fails.
     #[doc(hidden)]
     pub fn take_producer_snapshot(&self) -> Result<()> {
-        self.inner.locked(|writer, _| {
+        self.inner.locked(|writer| {
             self.inner.check_writable()?;
             self.inner.take_snapshot(writer, true).map(drop)
         })
@@ -227,7 +227,7 @@ impl Inner {
             return Ok(0);
         }
         // Take the writer lock, because a truncation could make one of the segments active.
-        self.locked(|_, _| {
+        self.locked(|_| {
             let open = self.check_writable().is_ok();
             let release = |(segment, keeps_indexes): &&(Arc<Segment>, bool)| {
                 if *keeps_indexes { segment.release_file() } else { segment.rest() }

@@ -22,7 +22,6 @@ use tracing::{info, warn};
 use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::mode::Mode;
-use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::{LogPosition, Mark};
 use crate::kafka::partition::producer_tracking::Replay;
 use crate::kafka::partition::{Inner, Log, Writer};
@@ -81,9 +80,9 @@ impl Log {
             return Err(negative_offset(offset));
         }
         self.inner.with_lowered_checkpoints(offset, || {
-            self.inner.locked_with_sealed(|writer, deferred| {
+            self.inner.locked_with_sealed(|writer| {
                 self.inner.check_changeable(writer)?;
-                self.inner.truncate_locked(writer, deferred, offset)
+                self.inner.truncate_locked(writer, offset)
             })
         })
     }
@@ -92,12 +91,12 @@ impl Log {
     /// active segment.
     pub(crate) fn truncate_active_batches(&self, offset: Offset) -> Result<Option<Truncation>> {
         self.inner.with_lowered_checkpoints(offset, || {
-            self.inner.locked(|writer, deferred| {
+            self.inner.locked(|writer| {
                 self.inner.check_changeable(writer)?;
                 if offset < self.inner.active()?.base_offset() {
                     return Ok(None);
                 }
-                self.inner.truncate_locked(writer, deferred, offset).map(Some)
+                self.inner.truncate_locked(writer, offset).map(Some)
             })
         })
     }
@@ -117,10 +116,10 @@ impl Log {
             return Err(negative_offset(offset));
         }
         self.inner.with_lowered_checkpoints(offset, || {
-            self.inner.locked_with_sealed(|writer, deferred| {
+            self.inner.locked_with_sealed(|writer| {
                 self.inner.check_changeable(writer)?;
                 self.inner.check_not_tiered()?;
-                let truncate = || self.inner.truncate_fully(writer, deferred, offset, log_start);
+                let truncate = || self.inner.truncate_fully(writer, offset, log_start);
                 self.inner.run_truncation(Offset::ZERO, truncate)
             })
         })
@@ -179,12 +178,7 @@ impl Inner {
         done.expect("the directory has run the work")
     }
 
-    fn truncate_locked(
-        self: &Arc<Self>,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-        offset: Offset,
-    ) -> Result<Truncation> {
+    fn truncate_locked(self: &Arc<Self>, writer: &mut Writer, offset: Offset) -> Result<Truncation> {
         if offset < self.marks().log_start {
             self.check_not_tiered()?;
         }
@@ -193,7 +187,7 @@ impl Inner {
             return Ok(Truncation::InsideBatch);
         }
 
-        let truncate = || self.truncate_to(writer, deferred, offset);
+        let truncate = || self.truncate_to(writer, offset);
         self.run_truncation(offset, truncate).map(Truncation::Done)
     }
 
@@ -244,12 +238,7 @@ impl Inner {
         result
     }
 
-    fn truncate_to(
-        self: &Arc<Self>,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-        offset: Offset,
-    ) -> Result<bool> {
+    fn truncate_to(self: &Arc<Self>, writer: &mut Writer, offset: Offset) -> Result<bool> {
         let log_end = self.marks().log_end.offset;
         let dir = self.dir.display();
         let high_watermark = self.marks().high_watermark.offset;
@@ -259,32 +248,27 @@ impl Inner {
         }
         if offset >= log_end {
             info!(%dir, offset = offset.get(), log_end = log_end.get(), "truncation has no effect");
-            self.truncate_epochs(writer, deferred, log_end);
+            self.truncate_epochs(writer, log_end);
             return Ok(false);
         }
         info!(%dir, offset = offset.get(), log_end = log_end.get(), "truncating");
         if self.mode == Mode::Unreplicated {
-            self.remove_without_gap(writer, deferred, offset)?;
+            self.remove_without_gap(writer, offset)?;
         } else {
-            self.remove_from(writer, deferred, offset)?;
+            self.remove_from(writer, offset)?;
         }
         Ok(true)
     }
 
     /// Truncates so that the files reach the new log end. The next open would take a shorter log for a loss.
-    fn remove_without_gap(
-        self: &Arc<Self>,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-        offset: Offset,
-    ) -> Result<()> {
+    fn remove_without_gap(self: &Arc<Self>, writer: &mut Writer, offset: Offset) -> Result<()> {
         let end = self.batch_base(offset)?;
         self.recorder.before_truncation(self, self.end_kept_below(end))?;
-        self.remove_from(writer, deferred, end)?;
+        self.remove_from(writer, end)?;
 
         if self.active()?.next_offset().map_err(|e| self.wrap(e))? < end {
             self.recorder.before_gap(self, end)?;
-            self.roll(writer, deferred, None)?;
+            self.roll(writer, None)?;
         }
         Ok(())
     }
@@ -302,29 +286,24 @@ impl Inner {
         }
 
         self.with_lowered_checkpoints(end, || {
-            self.locked_with_sealed(|writer, deferred| {
+            self.locked_with_sealed(|writer| {
                 self.check_changeable(writer)?;
                 if !is_needed(writer) {
                     return Ok(());
                 }
 
-                let remove = || self.remove_from(writer, deferred, end);
+                let remove = || self.remove_from(writer, end);
                 self.run_truncation(end, remove)
             })
         })
     }
 
     /// Removes the batches from `offset` on, and the segments that start above it.
-    fn remove_from(
-        self: &Arc<Self>,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-        offset: Offset,
-    ) -> Result<()> {
+    fn remove_from(self: &Arc<Self>, writer: &mut Writer, offset: Offset) -> Result<()> {
         let high_watermark = self.marks().high_watermark.offset;
         let segments = self.segments();
         let Some(kept) = segments.floor_index(offset) else {
-            return self.truncate_fully(writer, deferred, offset, None);
+            return self.truncate_fully(writer, offset, None);
         };
         let gone = segments.above(offset).to_vec();
         let bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
@@ -333,7 +312,7 @@ impl Inner {
         // The producer of a removed marker may have expired, and its transaction is open again.
         let replay = if has_aborts { Replay::Always } else { Replay::IfProducers };
         let lowers_start = offset < self.marks().log_start;
-        self.withdraw_offsets_above(writer, deferred, offset, &bases)?;
+        self.withdraw_offsets_above(writer, offset, &bases)?;
         writer.cuts += u64::from(!gone.is_empty());
         self.settle_cut(offset);
         let mut truncations = self.truncations.write();
@@ -355,7 +334,7 @@ impl Inner {
         self.abort_check.note_truncation(offset);
         if !gone.is_empty() {
             // Remove from the end, so that a crash leaves no gap.
-            self.delete_later(gone.into_iter().rev().collect(), deferred)?;
+            self.delete_later(gone.into_iter().rev().collect(), &mut writer.deferred)?;
             self.backend.names().sync_dir(&self.dir)?;
             self.lower_cleaner_checkpoint(active.base_offset());
         }
@@ -379,7 +358,7 @@ impl Inner {
         let is_contiguous = active.next_offset().is_ok_and(|stored_end| stored_end >= offset);
         hooks::set_gap_end(self, (!is_contiguous).then_some(offset));
 
-        self.truncate_epochs(writer, deferred, offset);
+        self.truncate_epochs(writer, offset);
         let log_start = self.marks().log_start;
         self.rebuild_producers_again(writer, log_start, offset, replay)?;
         self.marks.write().refresh_high_watermark();
@@ -392,7 +371,6 @@ impl Inner {
     fn withdraw_offsets_above(
         self: &Arc<Self>,
         writer: &mut Writer,
-        deferred: &mut Deferred,
         end: Offset,
         delayed: &[Offset],
     ) -> Result<()> {
@@ -403,7 +381,7 @@ impl Inner {
             return Ok(());
         }
 
-        self.delete_snapshots_later(writer, delayed, deferred)?;
+        self.delete_snapshots_later(&mut writer.producers, delayed, &mut writer.deferred)?;
         for offset in Vec::from_iter(writer.producers.snapshots().filter(|&offset| offset > end)) {
             writer.producers.delete_snapshot(&mut self.snapshots(), offset)?;
         }
@@ -420,7 +398,6 @@ impl Inner {
     fn truncate_fully(
         self: &Arc<Self>,
         writer: &mut Writer,
-        deferred: &mut Deferred,
         offset: Offset,
         log_start: Option<Offset>,
     ) -> Result<()> {
@@ -430,14 +407,14 @@ impl Inner {
         let mut truncations = self.truncations.write();
         let segments = self.segments();
         let all = segments.as_slice().to_vec();
-        self.withdraw_offsets_above(writer, deferred, offset, &[])?;
+        self.withdraw_offsets_above(writer, offset, &[])?;
         self.recorder.before_gap(self, offset)?;
         self.set_needed_snapshot(None)?;
         self.begin_restart(&all, offset)?;
         self.forget_unsynced_rolls(..)?;
         self.abort_check.note_truncation(Offset::ZERO);
         // Rename the old files first, because one segment may have the new base offset.
-        self.delete_later(all, deferred)?;
+        self.delete_later(all, &mut writer.deferred)?;
         let segment = self.new_segment(offset)?;
         self.backend.names().sync_dir(&self.dir)?;
         let list = segments.without(|_| true).with(segment);

@@ -7,7 +7,6 @@ use kseg_format::{Batches, LeaderEpoch, Magic, Offset, Origin};
 use super::Analysis;
 use crate::error::{Error, Result};
 use crate::kafka::partition::append_cache::AppendCache;
-use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::ProducerCheck;
 use crate::kafka::partition::{Inner, Writer};
@@ -19,7 +18,6 @@ impl Inner {
     pub(super) fn prepare_write(
         self: &Arc<Self>,
         writer: &mut Writer,
-        deferred: &mut Deferred,
         cache: &mut Box<AppendCache>,
         batches: &[u8],
         seen: &Analysis,
@@ -39,7 +37,7 @@ impl Inner {
         }
 
         if seen.may_change_epochs(cache) {
-            self.note_epochs(writer, deferred, batches)?;
+            self.note_epochs(writer, batches)?;
         }
 
         let size_max = cache.segment_size_max;
@@ -51,7 +49,7 @@ impl Inner {
             // it.
             let fallback = Offset::new(seen.last_offset.get().saturating_sub(i64::from(i32::MAX)));
             let base = seen.first_offset.unwrap_or(fallback);
-            self.roll_for_append(writer, deferred, Some(base))?;
+            self.roll_for_append(writer, Some(base))?;
             *cache = self.take_append_cache(writer)?;
         }
 
@@ -67,19 +65,19 @@ impl Inner {
         let Some(seen) = self.check_batches(batches, Origin::Replication, LeaderEpoch::new(i32::MAX))? else {
             return Ok(());
         };
-        self.locked(|writer, deferred| {
+        self.locked(|writer| {
             let cache = self.take_append_cache(writer)?;
             let is_new_epoch = seen.leader_epoch != cache.epoch;
             let size = batches.len() as u64;
             let rolls =
                 self.must_roll(writer, &cache, seen.now_ms, size, seen.max_timestamp, seen.last_offset)?;
             if is_new_epoch || rolls {
-                self.note_epochs(writer, deferred, batches)?;
+                self.note_epochs(writer, batches)?;
             } else {
                 writer.cache = Some(cache);
             }
             if rolls {
-                self.roll_for_append(writer, deferred, None)?;
+                self.roll_for_append(writer, None)?;
             }
             self.active()?.open_indexes().map_err(|e| self.wrap(e))
         })
@@ -87,12 +85,7 @@ impl Inner {
 
     /// Adds each batch's leader epoch to the epoch cache. A legacy batch clears the cache.
     #[cold]
-    fn note_epochs(
-        self: &Arc<Self>,
-        writer: &mut Writer,
-        deferred: &mut Deferred,
-        batches: &[u8],
-    ) -> Result<()> {
+    fn note_epochs(self: &Arc<Self>, writer: &mut Writer, batches: &[u8]) -> Result<()> {
         for batch in Batches::new(batches) {
             let header = *batch
                 .map_err(|source| Error::Decode { dir: self.dir.clone(), position: 0, source })?
@@ -101,7 +94,7 @@ impl Inner {
                 let epoch = header.leader_epoch().unwrap_or(LeaderEpoch::new(-1));
                 let base = header.base_offset().unwrap_or(Offset::ZERO);
                 if !self.epochs.read().knows(epoch, base) {
-                    self.assign_epoch_of_batch(writer, deferred, epoch, base)?;
+                    self.assign_epoch_of_batch(writer, epoch, base)?;
                 }
             } else if !self.epochs.read().is_empty() {
                 self.check_not_tiered()?;

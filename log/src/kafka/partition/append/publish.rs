@@ -7,7 +7,6 @@ use super::{Analysis, AppendInfo, Appended};
 use crate::embedded::hooks;
 use crate::error::Result;
 use crate::kafka::partition::append_cache::AppendCache;
-use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::flush_timer::FlushPolicy;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::{Inner, Writer};
@@ -19,7 +18,6 @@ impl Inner {
     pub(super) fn publish_append(
         self: &Arc<Self>,
         writer: &mut Writer,
-        deferred: &mut Deferred,
         mut cache: Box<AppendCache>,
         seen: &Analysis,
         written: Range<u64>,
@@ -42,7 +40,7 @@ impl Inner {
             )
         };
         // A checkpoint that resets the backlog must then see the new log end.
-        hooks::after_append(self, written.end - written.start, deferred);
+        hooks::after_append(self, written.end - written.start, &mut writer.deferred);
 
         let committed = self.commit_producers(writer, &cache.active, update, next);
         if let Err(error) = &committed {
@@ -59,7 +57,7 @@ impl Inner {
         committed?;
 
         if let FlushPolicy::After(delay_ms) = cache.flush_policy {
-            writer.flush_timer.start(self, delay_ms, deferred);
+            writer.flush_timer.start(self, delay_ms, &mut writer.deferred);
         }
         let flush_due = unflushed >= cache.flush_messages || cache.flush_policy == FlushPolicy::EachAppend;
         writer.cache = Some(cache);

@@ -24,7 +24,7 @@ struct Exclusive<'l>(&'l Log);
 
 impl<'l> Exclusive<'l> {
     fn enter(log: &'l Log) -> Result<Self> {
-        log.inner.locked_with_sealed(|writer, _| {
+        log.inner.locked_with_sealed(|writer| {
             log.inner.check_changeable(writer)?;
             writer.exclusive = Some(current().id());
             Ok(())
