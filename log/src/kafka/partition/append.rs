@@ -68,6 +68,8 @@ struct Analysis {
     leader_epoch: Option<LeaderEpoch>,
     /// Whether any batch has a producer ID.
     any_producer: bool,
+    origin: Origin,
+    request: TransactionRequest,
     now_ms: i64,
     /// Whether the caller requested a [`FlushHandle`] handle.
     durable: bool,
@@ -284,6 +286,7 @@ impl Log {
             return Err(log.incomplete(&batches, seen.valid_bytes));
         }
         seen.durable = durable;
+        seen.request = request;
         batches.truncate(seen.valid_bytes);
         // A marker lets compaction pass its transaction.
         if origin == Origin::Client {
@@ -297,7 +300,7 @@ impl Log {
             if origin == Origin::RaftLeader {
                 log.check_preassigned(cache.log_end, &seen, &batches)?;
             } else {
-                log.assign_offsets(&mut cache, &mut batches, &mut seen, leader_epoch, origin)?;
+                log.assign_offsets(&mut cache, &mut batches, &mut seen, leader_epoch)?;
                 if batches.is_empty() {
                     // Re-encoding a batch without records produces no output.
                     writer.cache = Some(cache);
@@ -305,7 +308,7 @@ impl Log {
                 }
             }
 
-            log.complete_append(writer, batches.freeze(), &seen, (origin, request), cache)
+            log.complete_append(writer, batches.freeze(), &seen, cache)
         })
     }
 
@@ -343,14 +346,14 @@ impl Log {
                 max_timestamp,
                 valid_bytes: size,
                 leader_epoch: Some(leader_epoch),
+                origin: Origin::Client,
                 now_ms,
                 durable,
                 ..Analysis::default()
             };
 
-            let origin = (Origin::Client, TransactionRequest::default());
             let lent = Lent { frozen: std::mem::take(bytes).freeze(), owner: bytes };
-            log.complete_append(writer, lent.frozen.slice(..size), &seen, origin, cache)
+            log.complete_append(writer, lent.frozen.slice(..size), &seen, cache)
         })
     }
 
@@ -393,13 +396,12 @@ impl Inner {
         writer: &mut Writer,
         batches: Bytes,
         seen: &Analysis,
-        source: (Origin, TransactionRequest),
         cache: Box<AppendCache>,
     ) -> Result<Appended> {
         if seen.may_change_epochs(&cache) {
-            return self.append_in_new_epoch(writer, batches, seen, source, cache);
+            return self.append_in_new_epoch(writer, batches, seen, cache);
         }
-        self.run_append_steps(writer, batches, seen, source, cache)
+        self.run_append_steps(writer, batches, seen, cache)
     }
 
     #[cold]
@@ -408,13 +410,12 @@ impl Inner {
         writer: &mut Writer,
         batches: Bytes,
         seen: &Analysis,
-        source: (Origin, TransactionRequest),
         cache: Box<AppendCache>,
     ) -> Result<Appended> {
         let epochs = self.epochs.read().clone();
         let log_end = cache.log_end;
 
-        let appended = self.run_append_steps(writer, batches, seen, source, cache);
+        let appended = self.run_append_steps(writer, batches, seen, cache);
         if appended.is_err() && self.log_end() == log_end && *self.epochs.read() != epochs {
             self.set_epochs(writer, epochs);
         }
@@ -428,11 +429,9 @@ impl Inner {
         writer: &mut Writer,
         batches: Bytes,
         seen: &Analysis,
-        (origin, request): (Origin, TransactionRequest),
         mut cache: Box<AppendCache>,
     ) -> Result<Appended> {
-        let (end, check) =
-            self.prepare_write(writer, &mut cache, &batches, seen, (origin, request))?;
+        let (end, check) = self.prepare_write(writer, &mut cache, &batches, seen)?;
         let update = match check {
             ProducerCheck::Append(update) => update,
             ProducerCheck::Duplicate(batch) => {
@@ -465,8 +464,7 @@ impl Inner {
             if seen.first_offset.is_none() && seen.last_offset.relative_to(seen.first()).is_none() {
                 return self.append_far_apart(writer, batches, &seen, leader_epoch, cache);
             }
-            let origin = (Origin::Replication, TransactionRequest::default());
-            self.complete_append(writer, batches, &seen, origin, cache)
+            self.complete_append(writer, batches, &seen, cache)
         })
     }
 
@@ -481,6 +479,7 @@ impl Inner {
             max_timestamp: first.max_timestamp(),
             valid_bytes: batches.len(),
             leader_epoch: first.leader_epoch(),
+            origin: Origin::Replication,
             now_ms: self.clock.now_ms(),
             ..Analysis::default()
         };
@@ -498,8 +497,7 @@ impl Inner {
             // The records are acknowledged, so a limit that was lowered since then does not apply.
             let is_oversized = batches.len() as u64 > cache.segment_size_max;
             cache.segment_size_max = cache.segment_size_max.max(batches.len() as u64);
-            let origin = (Origin::Replication, TransactionRequest::default());
-            let appended = self.complete_append(writer, batches, &seen, origin, cache);
+            let appended = self.complete_append(writer, batches, &seen, cache);
             if is_oversized {
                 // The next append must not inherit the raised limit.
                 writer.cache = None;
@@ -526,13 +524,11 @@ impl Inner {
         if batches.len() as u64 > cache.segment_size_max {
             return Err(self.set_too_large(batches.len(), cache.segment_size_max));
         }
-        let origin = Origin::Replication;
         let mut appended = self.nothing_appended();
         while !batches.is_empty() {
             let near = batches.split_to(self.len_for_one_segment(&batches)?);
-            let Some(part) = self.check_batches(&near, origin, leader_epoch)? else { break };
-            let origin = (origin, TransactionRequest::default());
-            appended = self.complete_append(writer, near, &part, origin, cache)?;
+            let Some(part) = self.check_batches(&near, seen.origin, leader_epoch)? else { break };
+            appended = self.complete_append(writer, near, &part, cache)?;
             cache = self.take_append_cache(writer)?;
         }
         let (max_timestamp, size) = (seen.max_timestamp, seen.valid_bytes);

@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use kseg_format::validate::{Assigned, LeaderRules, ValidationError};
-use kseg_format::{Batches, Codec, LeaderEpoch, Offset, Origin, Timestamp, TimestampType};
+use kseg_format::{Batches, Codec, LeaderEpoch, Offset, Timestamp, TimestampType};
 
 use super::Analysis;
 use crate::error::{Error, Result};
@@ -22,9 +22,8 @@ impl Inner {
         batches: &mut BytesMut,
         seen: &mut Analysis,
         leader_epoch: LeaderEpoch,
-        origin: Origin,
     ) -> Result<()> {
-        cache.rules.origin = origin;
+        cache.rules.origin = seen.origin;
         cache.rules.now = Timestamp::new(seen.now_ms);
         if self.newest_read_ms() > i64::MIN {
             cache.rules.timestamp_after_max_ms = self.future_limit_ms(&self.config(), seen.now_ms);

@@ -27,11 +27,11 @@ impl Inner {
             max_timestamp: scanned.max_timestamp,
             valid_bytes: scanned.valid_bytes,
             source_codec: scanned.source_codec,
-            log_append_time: None,
             leader_epoch: scanned.leader_epoch,
             any_producer: scanned.any_producer,
+            origin,
             now_ms,
-            durable: false,
+            ..Analysis::default()
         }))
     }
 

@@ -10,7 +10,6 @@ use crate::kafka::partition::append_cache::AppendCache;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::ProducerCheck;
 use crate::kafka::partition::{Inner, Writer};
-use crate::kafka::producer::TransactionRequest;
 
 impl Inner {
     /// Makes the active segment in `cache` ready for `batches`. Returns its end, and whether they are a duplicate.
@@ -21,7 +20,6 @@ impl Inner {
         cache: &mut Box<AppendCache>,
         batches: &[u8],
         seen: &Analysis,
-        (origin, request): (Origin, TransactionRequest),
     ) -> Result<(LogPosition, ProducerCheck)> {
         let first = seen.first();
         let last = seen.last_offset;
@@ -57,7 +55,7 @@ impl Inner {
         if !seen.any_producer {
             return Ok((place, ProducerCheck::Append(None)));
         }
-        Ok((place, self.check_producers(writer, batches, origin, request, place)?))
+        Ok((place, self.check_producers(writer, batches, seen.origin, seen.request, place)?))
     }
 
     /// Creates and opens the files that appending `batches`, which have their offsets, would need.
