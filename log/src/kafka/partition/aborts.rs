@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::header_walk::Place;
 use crate::kafka::partition::marks::{LogPosition, Marks};
-use crate::kafka::partition::producer_tracking::{aborted_entry, marker_of, observe};
+use crate::kafka::partition::producer_tracking::{marker_of, observe};
 use crate::kafka::partition::replay_warnings::ReplayWarnings;
 use crate::kafka::partition::segment_list::Segments;
 use crate::sync::{AtomicI64, Mutex, Ordering};
@@ -279,9 +279,9 @@ impl Inner {
         let mut walk = BatchReader::new(&**all.file(), 0, segment.size());
         // Skip corrupt batches. A read that reaches one reports it.
         while let Some((position, batch)) = walk.next_readable(&mut |_, _| {}).map_err(|e| self.wrap(e))? {
+            let place = LogPosition { segment: base, position };
             // Replay warnings are recorded when the producer state is rebuilt.
-            let ended = observe(&mut state, &batch, LogPosition { segment: base, position });
-            aborted.extend(ended.unwrap_or_default().iter().filter_map(aborted_entry));
+            let _ = observe(&mut state, &batch, place, |_, entry| aborted.extend(entry));
         }
         Ok(aborted)
     }

@@ -5,7 +5,7 @@ use kseg_format::transaction_index::AbortedTransaction;
 use kseg_format::{Batch, Offset, ProducerId};
 
 use crate::kafka::partition::marks::LogPosition;
-use crate::kafka::partition::producer_tracking::{aborted_entry, observe};
+use crate::kafka::partition::producer_tracking::observe;
 use crate::kafka::producer::ProducerState;
 
 /// The producer state that recovery would have after some batches.
@@ -26,9 +26,9 @@ impl ProducerReplay {
     pub fn observe(&mut self, batch: &Batch<'_>) -> Vec<(ProducerId, Option<AbortedTransaction>)> {
         // Only an open log needs the position of a transaction's start.
         let position = LogPosition { segment: Offset::ZERO, position: 0 };
-        let ended = observe(&mut self.0, batch, position).unwrap_or_default();
-
-        ended.iter().map(|ended| (ended.0.producer, aborted_entry(ended))).collect()
+        let mut ended = Vec::new();
+        let _ = observe(&mut self.0, batch, position, |producer, entry| ended.push((producer, entry)));
+        ended
     }
 
     /// Returns the state of one producer.

@@ -20,8 +20,8 @@ use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::snapshot_files::Snapshots;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::kafka::producer::{
-    CompletedTransaction, EndMarker, ProducerBatch, ProducerState, ProducerUpdate, TransactionRequest,
-    TransactionVersion, VerificationGuard,
+    EndMarker, ProducerBatch, ProducerState, ProducerUpdate, TransactionRequest, TransactionVersion,
+    VerificationGuard,
 };
 use crate::runtime::random::random;
 use crate::sync::Ordering;
@@ -67,8 +67,7 @@ fn parse_marker(batch: &Batch<'_>) -> Result<Option<EndMarker>, kseg_format::Dec
     EndMarker::of(&record?).map(Some)
 }
 
-/// Replays a stored batch into `state`. Returns the transactions it ends, each with the last stable offset at
-/// that point.
+/// Replays a stored batch into `state`, and calls `on_end` as [`commit`] does.
 ///
 /// # Errors
 /// Returns the reason if the batch was skipped. It remains in the log.
@@ -76,32 +75,46 @@ pub(crate) fn observe(
     state: &mut ProducerState,
     batch: &Batch<'_>,
     place: LogPosition,
-) -> Result<Vec<(CompletedTransaction, Offset)>, ProducerWarningReason> {
-    let mut ended = Vec::new();
-    if batch.header().producer_id().is_none() {
-        return Ok(ended);
+    on_end: impl FnMut(ProducerId, Option<AbortedTransaction>),
+) -> Result<(), ProducerWarningReason> {
+    if batch.header().producer_id().is_some() {
+        let mut update = ProducerUpdate::new(Origin::Replication, None);
+        add_stored(&mut update, state, batch, place)?;
+        commit(state, update, on_end);
     }
-    let marker = marker_of(batch).map_err(ProducerWarningReason::Marker)?;
-    let mut update = ProducerUpdate::new(Origin::Replication, None);
-    let _ = update
-        .append_batch(state, batch.header(), marker.as_ref(), Some(place))
-        .map_err(ProducerWarningReason::Producer)?;
-    for completed in state.commit(update) {
-        ended.push((completed, state.last_stable_offset(&completed)));
-        // This fails if the transaction was lost with a corrupt snapshot, which is reported separately.
-        let _ = state.complete(&completed);
-    }
-    Ok(ended)
+    Ok(())
 }
 
-/// Returns the transaction index entry for a transaction, if it was aborted.
-pub(crate) fn aborted_entry((ended, stable): &(CompletedTransaction, Offset)) -> Option<AbortedTransaction> {
-    ended.aborted.then_some(AbortedTransaction {
-        producer_id: ended.producer,
-        first_offset: ended.first_offset,
-        last_offset: ended.last_offset,
-        last_stable_offset: *stable,
-    })
+/// Adds a stored batch of a producer to `update`.
+fn add_stored(
+    update: &mut ProducerUpdate,
+    state: &ProducerState,
+    batch: &Batch<'_>,
+    place: LogPosition,
+) -> Result<(), ProducerWarningReason> {
+    let marker = marker_of(batch).map_err(ProducerWarningReason::Marker)?;
+    let effect = update.append_batch(state, batch.header(), marker.as_ref(), Some(place));
+    effect.map(drop).map_err(ProducerWarningReason::Producer)
+}
+
+/// Applies `update`. Calls `on_end` with the producer of each transaction that it ends, and the index entry of an abort.
+fn commit(
+    state: &mut ProducerState,
+    update: ProducerUpdate,
+    mut on_end: impl FnMut(ProducerId, Option<AbortedTransaction>),
+) {
+    for ended in state.commit(update) {
+        let entry = ended.aborted.then(|| AbortedTransaction {
+            producer_id: ended.producer,
+            first_offset: ended.first_offset,
+            last_offset: ended.last_offset,
+            last_stable_offset: state.last_stable_offset(&ended),
+        });
+        on_end(ended.producer, entry);
+
+        // This fails if the transaction was lost with a corrupt snapshot, which is reported separately.
+        let _ = state.complete(&ended);
+    }
 }
 
 /// # Verifying transactions
@@ -201,13 +214,7 @@ impl Inner {
         let state = &mut writer.producers;
         if let Some(update) = update {
             let mut aborted = Vec::new();
-            for completed in state.commit(update) {
-                if completed.aborted {
-                    aborted.extend(aborted_entry(&(completed, state.last_stable_offset(&completed))));
-                }
-                // This fails if the transaction was lost with a corrupt snapshot.
-                let _ = state.complete(&completed);
-            }
+            commit(state, update, |_, entry| aborted.extend(entry));
 
             if let Err(error) = active.append_all_aborted(&aborted) {
                 aborted.iter().for_each(|transaction| state.reopen(transaction.first_offset));
@@ -554,20 +561,13 @@ impl Inner {
                 continue;
             }
             let place = LogPosition { segment: segment.base_offset(), position: position_in_file };
-            let added = marker_of(&batch).map_err(ProducerWarningReason::Marker).and_then(|marker| {
-                update
-                    .append_batch(state, &header, marker.as_ref(), Some(place))
-                    .map_err(ProducerWarningReason::Producer)
-            });
             // A batch that conflicts with the state is reported but stays in the log.
-            if let Err(reason) = added {
+            if let Err(reason) = add_stored(&mut update, state, &batch, place) {
                 let offset = header.base_offset().unwrap_or(header.last_offset());
                 doubts.add(segment.path(), Some(position_in_file), offset, reason);
             }
         }
-        for completed in state.commit(update) {
-            let _ = state.complete(&completed);
-        }
+        commit(state, update, |_, _| ());
         Ok(())
     }
 }

@@ -61,7 +61,7 @@ use crate::error::Result;
 use crate::kafka::dir_shared::mode::Mode;
 use crate::kafka::partition::Writer;
 use crate::kafka::partition::marks::LogPosition;
-use crate::kafka::partition::producer_tracking::{aborted_entry, observe};
+use crate::kafka::partition::producer_tracking::observe;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::producer::{ProducerState, SnapshotStore};
 
@@ -438,15 +438,14 @@ impl Loading<'_> {
                 epochs_changed = true;
             }
             let place = LogPosition { segment: segment.base_offset(), position };
-            let ended = observe(producers, &batch.into(), place).unwrap_or_else(|reason| {
-                let offset = header.base_offset().unwrap_or(header.last_offset());
-                doubts.add(segment.path(), Some(position), offset, reason);
-                Vec::new()
-            });
-            for ended in ended {
-                if let (Some(aborted), true) = (aborted_entry(&ended), indexed.is_ok()) {
+            let observed = observe(producers, &batch.into(), place, |_, entry| {
+                if let (Some(aborted), true) = (entry, indexed.is_ok()) {
                     indexed = segment.append_aborted(&aborted);
                 }
+            });
+            if let Err(reason) = observed {
+                let offset = header.base_offset().unwrap_or(header.last_offset());
+                doubts.add(segment.path(), Some(position), offset, reason);
             }
         };
         let checked = segment.check(
