@@ -219,8 +219,7 @@ impl Inner {
         for &(offset, marker) in aborts {
             let index = listed.binary_search_by_key(&marker, |entry| entry.last_offset);
             if !index.is_ok_and(|index| listed[index].first_offset <= offset) {
-                let holder =
-                    segments.floor_index(marker).map_or(base, |at| segments.as_slice()[at].base_offset());
+                let holder = segments.floor(marker).map_or(base, |segment| segment.base_offset());
                 let path = self.dir.join(file_name(holder, FileKind::TxnIndex, Suffix::None));
                 return Err(self
                     .wrap(kseg_segment::Error::Aborted { path, source: AbortedError::Unlisted { marker } }));

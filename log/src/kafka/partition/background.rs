@@ -128,7 +128,7 @@ impl Inner {
         let mut kept_open = 0;
         for segment in segments {
             let may_copy = segment.rename_may_copy();
-            let is_listed = listed.get(segment.base_offset()).is_some_and(|own| Arc::ptr_eq(own, &segment));
+            let is_listed = listed.contains(&segment);
             let (result, delay) = if may_copy && !is_listed {
                 (segment.unlink(), delay)
             } else if may_copy && kept_open < group_size(usize::MAX) {

@@ -160,8 +160,7 @@ impl Inner {
         hooks::tail(self).measure_deleted(start);
 
         let segments = self.segments();
-        let Some(index) = segments.floor_index(start) else { return Ok(()) };
-        let segment = &segments.as_slice()[index];
+        let Some(segment) = segments.floor(start) else { return Ok(()) };
         // An append after the search must not count as deleted.
         let size = segment.size();
         let end = self.marks().log_end;
@@ -173,9 +172,7 @@ impl Inner {
             Ok(None) => (size, 0),
             Ok(Some(batch)) => (batch.position, read_deleted_part(segment, &batch, start).unwrap_or(0)),
             // Retention or compaction has removed the segment.
-            Err(_) if !self.segments().as_slice().iter().any(|live| Arc::ptr_eq(live, segment)) => {
-                return Ok(());
-            }
+            Err(_) if !self.segments().contains(segment) => return Ok(()),
             // The deletion stands. The bytes from the damage on count as readable.
             Err(kseg_segment::Error::Corrupt { position, .. }) => (position, 0),
             Err(error) if ErrorClass::of(&error) == ErrorClass::Corrupt => (0, 0),

@@ -202,9 +202,10 @@ impl Inner {
         synced: kseg_segment::Result<()>,
     ) -> Result<()> {
         let synced = self.fence_on(synced.map_err(|error| self.wrap(error)));
-        let is_listed =
-            || self.segments().get(segment.base_offset()).is_some_and(|own| Arc::ptr_eq(own, segment));
-        if synced.is_err() && !self.fence.is_set() && !is_listed() { Ok(()) } else { synced }
+        if synced.is_err() && !self.fence.is_set() && !self.segments().contains(segment) {
+            return Ok(());
+        }
+        synced
     }
 
     /// Syncs the producer snapshots of the rolls in `[from, to)`. Recovery starts from such a snapshot.

@@ -13,7 +13,7 @@ pub(super) type Place = (Offset, u64);
 impl Segments {
     /// Returns the first batch that ends at or after `offset`, and the base offset of its segment.
     pub(crate) fn batch_at(&self, offset: Offset) -> Result<Option<(Offset, BatchPlace)>> {
-        for segment in &self.as_slice()[self.floor_index(offset).unwrap_or(0)..] {
+        for segment in self.starting_at(offset) {
             if let Some(batch) = segment.translate(offset)? {
                 return Ok(Some((segment.base_offset(), batch)));
             }
@@ -30,7 +30,7 @@ impl Segments {
         mut each: impl FnMut(&Segment, u64, &BatchHeader) -> Result<ControlFlow<()>>,
     ) -> Result<Place> {
         let mut end = start;
-        for segment in &self.as_slice()[self.floor_index(start.0).unwrap_or(0)..] {
+        for segment in self.starting_at(start.0) {
             let base = segment.base_offset();
             let all = segment.region_from(None)?;
             let size = all.len() as u64;

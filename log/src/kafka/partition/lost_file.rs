@@ -53,9 +53,6 @@ impl Inner {
     }
 
     fn check_names_from(&self, offset: Offset) -> kseg_segment::Result<()> {
-        let segments = self.segments();
-        let segments = segments.as_slice();
-        let later = segments.partition_point(|segment| segment.base_offset() <= offset);
-        segments[later.saturating_sub(1)..].iter().try_for_each(|segment| segment.check_name())
+        self.segments().starting_at(offset).iter().try_for_each(|segment| segment.check_name())
     }
 }

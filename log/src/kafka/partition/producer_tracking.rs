@@ -445,8 +445,8 @@ impl Inner {
     /// Returns the offset from which a replay for `log` must start without a snapshot: the base of its first segment.
     pub(super) fn replay_start(&self, log: &Range<Offset>) -> Offset {
         let segments = self.segments();
-        let index = segments.floor_index(log.start.min(log.end)).unwrap_or(0);
-        segments.as_slice().get(index).map_or(log.start, |segment| segment.base_offset())
+        let first = segments.starting_at(log.start.min(log.end)).first();
+        first.map_or(log.start, |segment| segment.base_offset())
     }
 
     /// Deletes the snapshots that do not fit `log`, and loads the newest of the others.

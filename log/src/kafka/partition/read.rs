@@ -331,9 +331,8 @@ impl Inner {
         from: Offset,
         offsets: Range<Offset>,
     ) -> Result<Vec<AbortedTransaction>> {
-        let Some(floor) = segments.floor_index(from) else { return Ok(Vec::new()) };
-        let base = segments.as_slice()[floor].base_offset();
-        segments.aborted(base, offsets).map_err(|e| self.wrap(e))
+        let Some(first) = segments.floor(from) else { return Ok(Vec::new()) };
+        segments.aborted(first.base_offset(), offsets).map_err(|e| self.wrap(e))
     }
 
     /// Resolves and caches the location of `mark`, without changing its offset.

@@ -234,11 +234,7 @@ impl Inner {
     fn delete_oldest(self: &Arc<Self>, writer: &mut Writer, oldest: &[Arc<Segment>]) -> Result<()> {
         // A roll may have replaced an empty active segment in place; that one is no longer in the list.
         let segments = self.segments();
-        let gone: Vec<_> = oldest
-            .iter()
-            .filter(|s| segments.get(s.base_offset()).is_some_and(|t| Arc::ptr_eq(s, t)))
-            .cloned()
-            .collect();
+        let gone: Vec<_> = oldest.iter().filter(|segment| segments.contains(segment)).cloned().collect();
         let mut unsaved = None;
         if let Some(start) = segments.as_slice().get(gone.len()).map(|first| first.base_offset()) {
             // That snapshot becomes the only record of the producers in the deleted segments.

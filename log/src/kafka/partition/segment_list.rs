@@ -154,6 +154,21 @@ impl Segments {
         self.bases.partition_point(|&base| base <= offset).checked_sub(1)
     }
 
+    /// Returns the segment with the greatest base offset at or below `offset`.
+    pub(crate) fn floor(&self, offset: Offset) -> Option<&Arc<Segment>> {
+        self.floor_index(offset).map(|index| &self.list[index])
+    }
+
+    /// Returns the segments from the [`floor`](Self::floor) of `offset` on, or all if it has none.
+    pub(crate) fn starting_at(&self, offset: Offset) -> &[Arc<Segment>] {
+        &self.list[self.floor_index(offset).unwrap_or(0)..]
+    }
+
+    /// Returns whether the list has this very segment, and not only one with its base offset.
+    pub(crate) fn contains(&self, segment: &Arc<Segment>) -> bool {
+        self.get(segment.base_offset()).is_some_and(|own| Arc::ptr_eq(own, segment))
+    }
+
     /// Returns the segments whose base offset is above `offset`.
     pub(crate) fn above(&self, offset: Offset) -> &[Arc<Segment>] {
         &self.list[self.floor_index(offset).map_or(0, |index| index + 1)..]

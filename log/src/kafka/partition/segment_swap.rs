@@ -370,7 +370,7 @@ impl Inner {
         let mut there = Vec::new();
         for sealed in old {
             let base = sealed.base_offset();
-            let same = segments.get(base).is_some_and(|s| Arc::ptr_eq(s, &sealed.segment));
+            let same = segments.contains(&sealed.segment);
             // An exact truncation relies on the batch that it has read.
             let uncut = sealed.cuts == writer.cuts
                 && writer.exclusive.is_none_or(|owner| owner == crate::sync::current().id())

@@ -200,7 +200,7 @@ impl Inner {
         if previous.is_some_and(|(_, batch)| batch.header.next_offset() == offset) {
             return offset;
         }
-        segments.floor_index(offset).map_or(Offset::ZERO, |index| segments.as_slice()[index].base_offset())
+        segments.floor(offset).map_or(Offset::ZERO, |segment| segment.base_offset())
     }
 
     /// Returns the base offset of the batch that contains `offset`, or else `offset`.
@@ -302,12 +302,11 @@ impl Inner {
     fn remove_from(self: &Arc<Self>, writer: &mut Writer, offset: Offset) -> Result<()> {
         let high_watermark = self.marks().high_watermark.offset;
         let segments = self.segments();
-        let Some(kept) = segments.floor_index(offset) else {
+        let Some(kept_base) = segments.floor(offset).map(|kept| kept.base_offset()) else {
             return self.truncate_fully(writer, offset, None);
         };
         let gone = segments.above(offset).to_vec();
         let bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
-        let kept_base = segments.as_slice()[kept].base_offset();
         let has_aborts = segments.with_aborts_from(kept_base).next().is_some();
         // The producer of a removed marker may have expired, and its transaction is open again.
         let replay = if has_aborts { Replay::Always } else { Replay::IfProducers };

@@ -77,7 +77,7 @@ struct Scan {
 impl Loading<'_> {
     /// Returns whether recovery will validate every batch of the segment at `base`.
     pub(super) fn is_to_recover(&self, segments: &Segments, base: Offset) -> bool {
-        !self.clean && base >= self.first_unflushed(segments)
+        !self.clean && segments.floor(self.unflushed).is_none_or(|first| base >= first.base_offset())
     }
 
     /// Checks that a cleanly closed log ends at its recovery point, because checksums do not cover base
@@ -103,12 +103,6 @@ impl Loading<'_> {
             self.unflushed = last.base_offset();
         }
         Ok(())
-    }
-
-    /// Returns the base offset of the first segment to recover.
-    fn first_unflushed(&self, segments: &Segments) -> Offset {
-        let index = segments.floor_index(self.unflushed).unwrap_or(0);
-        segments.as_slice().get(index).map_or(Offset::ZERO, |s| s.base_offset())
     }
 
     /// Recovers the unflushed segments, or only the tail after a clean shutdown. Returns the log end offset,
