@@ -125,27 +125,12 @@ impl LoadReport {
     /// Returns `true` if the report has no warnings. Routine recovery, file cleanup, and rebuilt offset or
     /// time indexes are not warnings.
     pub fn is_quiet(&self) -> bool {
-        self.damage().next().is_none()
-            && self.set_aside.is_empty()
-            && self.left_over.is_empty()
-            && self.journal_conflicts.is_empty()
-            && self.lost_offsets.is_empty()
-            && self.missing_segments.is_empty()
-            && self.kept_damage.is_empty()
-            && self.moved_ends.is_empty()
-            && self.unknown.is_empty()
-            && self.split.is_empty()
-            && self.aborted_rebuilt.is_empty()
-            && self.doubts.is_empty()
-            && !self.emptied
-            && self.missing_up_to.is_none()
-            && self.left_at.is_none()
+        let mut warnings = String::new();
+        self.write_warnings(&mut warnings).is_ok() && warnings.is_empty()
     }
-}
 
-impl fmt::Display for LoadReport {
     /// Writes one line per warning.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_warnings(&self, f: &mut dyn fmt::Write) -> fmt::Result {
         for cut in self.damage() {
             writeln!(f, "{cut}")?;
         }
@@ -207,6 +192,14 @@ impl fmt::Display for LoadReport {
                  not match this log, or the last offsets are corrupt"
             )?;
         }
+        Ok(())
+    }
+}
+
+impl fmt::Display for LoadReport {
+    /// Writes one line per warning.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_warnings(f)?;
         if !self.uncommitted.is_empty() {
             writeln!(
                 f,
