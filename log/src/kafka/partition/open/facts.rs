@@ -1,7 +1,6 @@
 //! Gathers the facts for a [decision](super::decision). A file is read only if the decision requests it.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use kseg_format::Offset;
 use kseg_segment::Segment;
@@ -19,31 +18,13 @@ use crate::kafka::partition::batch_size_max;
 use crate::own_files;
 
 impl Loading<'_> {
-    /// Returns the facts that need no I/O.
-    pub(super) fn known_facts(
-        &self,
-        later: &[Arc<Segment>],
-        checked: &Checked,
-        position: u64,
-        offset: Offset,
-    ) -> DamageFacts {
-        DamageFacts {
-            offset,
-            recovery_point: self.recovery_point,
-            is_raised: position < checked.valid_bytes,
-            is_last_segment: later.iter().all(|segment| segment.size() == 0),
-            ..DamageFacts::default()
-        }
-    }
-
-    /// Returns the decision on the damage at `position`, where `offset` should start. Notes its extent in the report.
+    /// Returns the decision on the damage at `position`, and reads the `facts` that it needs. Notes its extent in the report.
     pub(super) fn examine_damage(
         &mut self,
         segment: &Segment,
-        later: &[Arc<Segment>],
         checked: &Checked,
         position: u64,
-        offset: Offset,
+        mut facts: DamageFacts,
     ) -> Result<Decision> {
         let log = self.log;
         let inspector = match &log.shared {
@@ -54,7 +35,6 @@ impl Loading<'_> {
             None => return Ok(Decision::Truncate(TruncateReason::Unprotected)),
         };
         let path = segment.path();
-        let mut facts = self.known_facts(later, checked, position, offset);
 
         let decision = loop {
             match judge_damage(self.mode, &facts) {
@@ -67,10 +47,10 @@ impl Loading<'_> {
                     facts.has_unwritten_tail = Some(self.has_unwritten_tail(segment, checked)?);
                 }
                 Err(LazyFact::HidesBatch) => {
-                    facts.hides_batch = Some(inspector.hides_batch(&path, position, offset)?);
+                    facts.hides_batch = Some(inspector.hides_batch(&path, position, facts.offset)?);
                 }
                 Err(LazyFact::Remains) => {
-                    facts.remains = Some(inspector.inspect(&path, position, offset)?);
+                    facts.remains = Some(inspector.inspect(&path, position, facts.offset)?);
                 }
             }
         };

@@ -17,7 +17,7 @@ use kseg_segment::internal::{Checked, unused_cut_name};
 use kseg_segment::{Recovered, Segment};
 
 use super::Loading;
-use super::decision::was_durable;
+use super::decision::{DamageFacts, was_durable};
 use crate::embedded::hooks::SegmentEnd;
 use crate::error::Result;
 use crate::error::class::ErrorClass;
@@ -70,16 +70,15 @@ impl Loading<'_> {
         self.free_space().is_some_and(|free| len > free / CONCURRENT_COPIES_MAX)
     }
 
-    /// Decides how to save the part of `segment` from `position` on, where `offset` should start.
+    /// Decides how to save the part of `segment` from `position` on, where the damage with these `facts` starts.
     pub(super) fn plan_saving(
         &self,
         segment: &Segment,
-        later: &[Arc<Segment>],
         checked: &Checked,
         position: u64,
-        offset: Offset,
+        facts: DamageFacts,
     ) -> Result<Saving> {
-        if !self.log.mode.has_reserve() && offset >= self.recovery_point {
+        if !self.log.mode.has_reserve() && facts.offset >= self.recovery_point {
             return Ok(Saving::Unflushed);
         }
         let (Some(dir), Some(free)) = (&self.log.shared, self.free_space()) else { return Ok(Saving::Copy) };
@@ -89,7 +88,7 @@ impl Loading<'_> {
             return Ok(Saving::Copy);
         }
 
-        let remains = dir.inspector.inspect(&segment.path(), position, offset)?;
+        let remains = dir.inspector.inspect(&segment.path(), position, facts.offset)?;
         let may_fit = remains.len <= free.saturating_add(CUT_FROM_RESERVE_MAX);
         if remains.len <= copy_max {
             return Ok(Saving::Copy);
@@ -98,11 +97,11 @@ impl Loading<'_> {
             return Ok(if may_fit { Saving::Copy } else { Saving::Journalled });
         }
         // `cut` drops the start of one batch if it does not fit.
-        if remains.end <= offset && self.has_unwritten_tail(segment, checked)? {
+        if remains.end <= facts.offset && self.has_unwritten_tail(segment, checked)? {
             return Ok(Saving::Copy);
         }
 
-        if was_durable(self.known_facts(later, checked, position, offset), remains) {
+        if was_durable(facts, remains) {
             return Ok(if may_fit { Saving::Copy } else { Saving::InPlace });
         }
         Ok(Saving::Move(remains))

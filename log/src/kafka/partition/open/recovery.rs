@@ -54,7 +54,7 @@ use kseg_segment::internal::Checked;
 use kseg_segment::{Cut, CutReason, FileKind, Overflow, Recovered, Segment, Suffix, file_name};
 
 use super::Loading;
-use super::decision::{Decision, RefuseReason};
+use super::decision::{DamageFacts, Decision, RefuseReason};
 use super::kept_damage::Saving;
 use crate::embedded::hooks;
 use crate::error::Result;
@@ -321,8 +321,15 @@ impl Loading<'_> {
             (Some(CutReason::OffsetsGoBack { .. }), Some(raised)) => raised,
             _ => (checked.valid_bytes, checked.next_offset),
         };
+        let facts = DamageFacts {
+            offset,
+            recovery_point: self.recovery_point,
+            is_raised: position < checked.valid_bytes,
+            is_last_segment: later.iter().all(|segment| segment.size() == 0),
+            ..DamageFacts::default()
+        };
 
-        if let Decision::Refuse(reason) = self.examine_damage(segment, later, &checked, position, offset)? {
+        if let Decision::Refuse(reason) = self.examine_damage(segment, &checked, position, facts)? {
             if self.lacks_room_for_repair()? && self.keep_damage(segment, later, position)? {
                 return Ok(None);
             }
@@ -333,7 +340,7 @@ impl Loading<'_> {
             Some(dir) if self.competes_for_space(segment.size() - position) => Some(dir.saving_cut.lock()),
             _ => None,
         };
-        let saving = self.plan_saving(segment, later, &checked, position, offset)?;
+        let saving = self.plan_saving(segment, &checked, position, facts)?;
         if matches!(saving, Saving::InPlace) && self.keep_damage(segment, later, position)? {
             return Ok(None);
         }
