@@ -128,18 +128,10 @@ pub struct BatchWriter {
     last: Option<AppendInfo>,
     /// The size above which the next record starts another batch of the same write.
     split_above: usize,
-    tracking: Tracking,
+    /// Whether the log counts this writer among those with buffered records.
+    is_counted: bool,
     /// The number of accepted records that failed appends have discarded since the last `clear`.
     discarded: usize,
-}
-
-/// Whether the log counts a writer among those with buffered records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tracking {
-    Empty,
-    Counted,
-    /// A store reports the outcome of each record itself.
-    Never,
 }
 
 /// The topic's rules, cached per batch. A record within them needs no further validation.
@@ -201,7 +193,7 @@ impl BatchWriter {
             since_ms: None,
             last: None,
             split_above: usize::MAX,
-            tracking: if options.is_tracked { Tracking::Empty } else { Tracking::Never },
+            is_counted: false,
             discarded: 0,
         }
     }
@@ -334,12 +326,12 @@ impl BatchWriter {
 
     /// Registers the first buffered record with the log, or discards it if the log is closed.
     fn track(&mut self) -> Result<()> {
-        if self.tracking == Tracking::Empty {
+        if self.options.is_tracked && !self.is_counted {
             if !self.log.inner.buffering.enter() {
                 self.builder.clear();
                 return Err(Error::Closed { dir: self.log.dir().to_owned() });
             }
-            self.tracking = Tracking::Counted;
+            self.is_counted = true;
         }
         Ok(())
     }
@@ -347,8 +339,8 @@ impl BatchWriter {
     /// Ends the registration, because the caller learns the outcome of the buffered records.
     #[inline]
     fn untrack(&mut self) {
-        if self.tracking == Tracking::Counted {
-            self.tracking = Tracking::Empty;
+        if self.is_counted {
+            self.is_counted = false;
             self.log.inner.buffering.leave();
         }
     }
@@ -731,12 +723,12 @@ impl Drop for BatchWriter {
         note_drop();
         if !self.builder.is_empty() {
             // No caller learns of a failure here, so the writer then stays counted, and the next sync reports it.
-            let tracking = std::mem::replace(&mut self.tracking, Tracking::Never);
+            let was_counted = std::mem::take(&mut self.is_counted);
             let flushed = self.flush().map(drop);
             if flushed.is_ok() {
-                self.tracking = tracking;
+                self.is_counted = was_counted;
                 self.untrack();
-            } else if matches!(tracking, Tracking::Counted) {
+            } else if was_counted {
                 self.log.inner.buffering.note_loss();
             }
             self.log.inner.background_errors.note("flush-dropped-writer", flushed);
