@@ -12,7 +12,7 @@ use kseg_io_backends::{Kind, Ticket, Verdict};
 use kseg_segment::Segment;
 
 use crate::embedded::hooks;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::kafka::partition::Inner;
 use crate::sync::{Mutex, Ordering, for_each};
 
@@ -136,9 +136,7 @@ impl Inner {
     /// Fences the log after a failed sync, which a second call could hide. The usual flush meets any other error again.
     fn keep_device_error(&self, result: Result<()>) -> Result<()> {
         match &result {
-            Err(Error::Io(error) | Error::Segment { source: kseg_segment::Error::Io(error), .. })
-                if error.verdict() == Verdict::Damaged =>
-            {
+            Err(error) if error.io().is_some_and(|io| io.verdict() == Verdict::Damaged) => {
                 let result = self.track_health(self.fence_on(result));
                 self.settle_durable();
                 result

@@ -89,14 +89,8 @@ impl Refusal {
     }
 
     fn of_flush(error: &Error) -> Arc<Self> {
-        let failed_call = match error {
-            Error::Io(io) | Error::Segment { source: kseg_segment::Error::Io(io), .. }
-                if ErrorClass::of(error) != ErrorClass::ReopenRequired =>
-            {
-                Some(copy_of(io))
-            }
-            _ => None,
-        };
+        let is_usable = ErrorClass::of(error) != ErrorClass::ReopenRequired;
+        let failed_call = error.io().filter(|_| is_usable).map(copy_of);
         Arc::new(Refusal { message: error.to_string(), failed_call })
     }
 }
