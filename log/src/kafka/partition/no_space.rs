@@ -56,12 +56,6 @@ use crate::kafka::partition::roll::Sealed;
 use crate::kafka::partition::{Inner, Writer};
 use crate::kafka::producer::SnapshotStore;
 
-/// A producer snapshot for which the disk has no space.
-pub(super) struct UnsavedSnapshot {
-    offset: Offset,
-    bytes: Vec<u8>,
-}
-
 impl Inner {
     /// Makes a deletion durable after [`store_deletion`](Self::store_deletion) has failed with `full`.
     #[cold]
@@ -153,12 +147,8 @@ impl Inner {
         ))
     }
 
-    /// Writes the snapshot at the segment `base` if its roll has left it out. Returns it if the disk is still full.
-    pub(super) fn restore_snapshot(
-        &self,
-        writer: &mut Writer,
-        base: Offset,
-    ) -> Result<Option<UnsavedSnapshot>> {
+    /// Writes the snapshot at the segment `base` if its roll has left it out. Returns its bytes if the disk is still full.
+    pub(super) fn restore_snapshot(&self, writer: &mut Writer, base: Offset) -> Result<Option<Vec<u8>>> {
         if writer.producers.is_empty() || writer.producers.snapshots().any(|offset| offset == base) {
             return Ok(None);
         }
@@ -171,7 +161,7 @@ impl Inner {
 
         let bytes = encode_snapshot(state.producers().into_iter().map(SnapshotEntry::from)).to_vec();
         match self.snapshots().write(base, &bytes, true) {
-            Err(error) if error.is_disk_full() => return Ok(Some(UnsavedSnapshot { offset: base, bytes })),
+            Err(error) if error.is_disk_full() => return Ok(Some(bytes)),
             written => written?,
         }
         self.note_dir_change();
@@ -180,18 +170,18 @@ impl Inner {
         Ok(None)
     }
 
-    /// Writes `snapshot` with the disk space of the `deleted` segments.
+    /// Writes the snapshot at `offset` with the disk space of the `deleted` segments.
     pub(super) fn save_snapshot_in(
         &self,
         writer: &mut Writer,
         deleted: &[Arc<Segment>],
-        snapshot: UnsavedSnapshot,
+        offset: Offset,
+        bytes: &[u8],
     ) -> Result<()> {
-        let UnsavedSnapshot { offset, bytes } = snapshot;
-        let path = self.dir.join(file_name(offset, FileKind::Snapshot, Suffix::None));
+        let path = self.snapshots().path(offset, Suffix::None);
         match self.find_spare(deleted)? {
-            Some(spare) => self.recycle(&spare, &path, &bytes)?,
-            None => self.backend.names().replace(&path, &bytes)?,
+            Some(spare) => self.recycle(&spare, &path, bytes)?,
+            None => self.backend.names().replace(&path, bytes)?,
         }
         writer.producers.adopt_snapshot(&mut self.snapshots(), offset).map(drop)
     }

@@ -236,7 +236,8 @@ impl Inner {
         let segments = self.segments();
         let gone: Vec<_> = oldest.iter().filter(|segment| segments.contains(segment)).cloned().collect();
         let mut unsaved = None;
-        if let Some(start) = segments.as_slice().get(gone.len()).map(|first| first.base_offset()) {
+        let start = segments.as_slice().get(gone.len()).map(|first| first.base_offset());
+        if let Some(start) = start {
             // That snapshot becomes the only record of the producers in the deleted segments.
             unsaved = self.restore_snapshot(writer, start)?;
             if !writer.producers.is_empty() && start >= self.marks().durable {
@@ -248,8 +249,9 @@ impl Inner {
         self.recorder.before_deleting_segments(self)?;
         self.removing_oldest(|| self.remove_from_start(writer, gone.clone()))?;
 
-        if let Some(snapshot) = unsaved {
-            self.background_errors.note("producer-snapshot", self.save_snapshot_in(writer, &gone, snapshot));
+        if let (Some(start), Some(bytes)) = (start, unsaved) {
+            let saved = self.save_snapshot_in(writer, &gone, start, &bytes);
+            self.background_errors.note("producer-snapshot", saved);
         }
         Ok(())
     }
