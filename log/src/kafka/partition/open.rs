@@ -230,7 +230,26 @@ impl Log {
 
     /// Opens a log without a data directory.
     pub(crate) fn open_in_mode(dir: &Path, options: OpenOptions, mode: RecoveryMode) -> Result<Log> {
+        Log::open_under(dir, options, mode, None, None, None)
+    }
+
+    /// Opens a standalone log whose folder the caller has locked.
+    pub(crate) fn open_locked(dir: &Path, options: OpenOptions, mode: RecoveryMode) -> Result<Log> {
+        Log::open_under(dir, options, mode, Some(Arc::new(Box::new(HeldByCaller))), None, None)
+    }
+
+    /// Opens a log that keeps `lock` until it is closed. `shared` is the state of its data directory, and `listed` are the entries of
+    /// its folder, if they are known.
+    pub(crate) fn open_under(
+        dir: &Path,
+        mut options: OpenOptions,
+        mode: RecoveryMode,
+        lock: Option<DirLock>,
+        shared: Option<Arc<DirShared>>,
+        listed: Option<Vec<Entry>>,
+    ) -> Result<Log> {
         let owner = match (options.caller_stores_offsets, mode.role) {
+            _ if shared.is_some() => Owner::DataDir,
             (false, _) => Owner::Log,
             (true, Mode::Replica) => Owner::Caller,
             (true, _) => {
@@ -239,35 +258,6 @@ impl Log {
                 return Err(Error::InvalidArgument { what: format!("{}: {cause}", dir.display()) });
             }
         };
-        Log::load(dir, options, mode, owner, None, None, None)
-    }
-
-    /// Opens a standalone log whose folder the caller has locked.
-    pub(crate) fn open_locked(dir: &Path, options: OpenOptions, mode: RecoveryMode) -> Result<Log> {
-        Log::load(dir, options, mode, Owner::Log, Some(Arc::new(Box::new(HeldByCaller))), None, None)
-    }
-
-    /// Opens a log that keeps its data directory's lock until it is closed. `listed` are the entries of its folder, if they are known.
-    pub(crate) fn open_under(
-        dir: &Path,
-        options: OpenOptions,
-        mode: RecoveryMode,
-        lock: Option<DirLock>,
-        shared: Option<Arc<DirShared>>,
-        listed: Option<Vec<Entry>>,
-    ) -> Result<Log> {
-        Log::load(dir, options, mode, Owner::DataDir, lock, shared, listed)
-    }
-
-    fn load(
-        dir: &Path,
-        mut options: OpenOptions,
-        mode: RecoveryMode,
-        owner: Owner,
-        lock: Option<DirLock>,
-        shared: Option<Arc<DirShared>>,
-        listed: Option<Vec<Entry>>,
-    ) -> Result<Log> {
         options.config.validate_if_tiered(options.config.remote_storage_enable)?;
         let named = if owner == Owner::DataDir { dir.into() } else { named_path(&*options.backend, dir) };
         let dir = &*named;
