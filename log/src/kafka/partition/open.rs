@@ -318,15 +318,13 @@ impl Log {
             other => other,
         })?;
 
-        let OpenOptions { clean, log_start_offset, recovery_point, producer_expiration_check_ms, .. } =
-            options;
-        let start =
-            LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint, is_contiguous, entries };
+        let OpenOptions { clean, producer_expiration_check_ms, .. } = options;
         let observer = options.observer.take();
         let folder =
             LockedFolder { partition, data_dir, start_file, checkpoint, state_file, epochs, claim, lock };
         let inner = Inner::new(dir, folder, options, mode, shared, removals);
-        let resumed_at = inner.load_segments(start, mode, observer, &mut report)?;
+        let loading = Loading::new(&inner, mode, kind, clean, checkpoint, is_contiguous, &mut report);
+        let resumed_at = loading.run(entries, observer)?;
 
         // The start may come from the start file or from a checkpoint, as it does in a restored directory.
         if inner.segments().first_base().is_some_and(|first| first < inner.marks().log_start) {
@@ -558,17 +556,6 @@ struct LockedFolder {
     lock: Option<DirLock>,
 }
 
-/// The state in which the last writer is known to have left a log.
-struct LoadStart {
-    kind: DirKind,
-    clean: bool,
-    log_start_offset: Offset,
-    recovery_point: Offset,
-    checkpoint: Option<LogState>,
-    is_contiguous: bool,
-    entries: Vec<Entry>,
-}
-
 impl Inner {
     /// Creates the state of a log without segments.
     fn new(
@@ -660,75 +647,6 @@ impl Inner {
             folder_lock: Mutex::new(Some(FolderLock { _lease: lease, _claim: claim, _lock: lock })),
         })
     }
-
-    /// Loads and recovers the segments under the writer lock. Returns the resume point that was used, or 0.
-    fn load_segments(
-        self: &Arc<Self>,
-        start: LoadStart,
-        mode: RecoveryMode,
-        observer: Option<Observer>,
-        report: &mut LoadReport,
-    ) -> Result<Offset> {
-        let LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint, is_contiguous, entries } =
-            start;
-        let mut resumed_at = Offset::ZERO;
-        let has_empty_epoch_file = has_empty_epoch_file(&entries);
-        if has_empty_epoch_file {
-            *self.epoch_file.lock() = EpochFile::Empty;
-        }
-
-        self.locked(|writer| {
-            let mut loading = Loading {
-                log: self,
-                mode,
-                clean,
-                log_start: log_start_offset,
-                recovery_point,
-                unflushed: recovery_point,
-                report: &mut *report,
-                doubts: ReplayWarnings::default(),
-                present: BTreeSet::new(),
-                emptied: BTreeSet::new(),
-                overflowed: None,
-                appended_part: None,
-                may_resume: !clean && kind == DirKind::Current,
-                resumed_at: &mut resumed_at,
-                has_no_producers: false,
-                has_all_epochs: false,
-                has_empty_epoch_file,
-                lacks_snapshot: false,
-                kept_snapshots: BTreeSet::new(),
-                checkpoint,
-                is_contiguous,
-                complete_from: None,
-            };
-            let loaded =
-                loading.finish_swaps(entries).and_then(|files| loading.load(writer, kind, &files));
-            let loaded = loaded.and_then(|()| {
-                let Some(checkpoint) = checkpoint else { return Ok(()) };
-                self.marks.write().set_high_watermark(checkpoint.high_watermark);
-                self.high_watermark_moved(writer);
-                let is_as_closed =
-                    loading.clean && !loading.report.has_topic_id && loading.report.has_no_changes();
-                self.recorder.opened(self, loading.complete_from, is_as_closed)
-            });
-            let doubts = std::mem::take(&mut loading.doubts);
-            (report.doubts, report.more_doubts) = doubts.into_parts();
-            if loaded.is_err() {
-                self.segments().abandon();
-            }
-            loaded?;
-            let segments = self.segments().refreshed();
-            *self.segments.write() = Arc::new(segments);
-
-            if let Some(observer) = observer {
-                observer.notify(self.marks().high_watermark.offset);
-                writer.observer = Some(observer);
-            }
-            Ok(())
-        })?;
-        Ok(resumed_at)
-    }
 }
 
 fn read_epochs(backend: &dyn Backend, dir: &Path, entries: &[Entry]) -> Result<LeaderEpochCache> {
@@ -756,6 +674,7 @@ fn has_empty_epoch_file(entries: &[Entry]) -> bool {
 struct Loading<'l> {
     log: &'l Arc<Inner>,
     mode: RecoveryMode,
+    kind: DirKind,
     /// Whether the log was closed cleanly and its tail is intact.
     clean: bool,
     log_start: Offset,
@@ -775,13 +694,11 @@ struct Loading<'l> {
     appended_part: Option<Offset>,
     /// Whether the next segment to recover is the first, and may have a resume point.
     may_resume: bool,
-    resumed_at: &'l mut Offset,
+    resumed_at: Offset,
     /// Whether recovery found no producer state at the log end, and wrote no snapshot there.
     has_no_producers: bool,
     /// Whether the leader epochs were complete before the recovery.
     has_all_epochs: bool,
-    /// Whether the file of the leader epochs existed, and was empty.
-    has_empty_epoch_file: bool,
     /// Whether the disk had no space for the snapshot after the last recovered segment.
     lacks_snapshot: bool,
     /// The snapshots at the bases of segments that recovery has yet to reach, in a compacted log.
@@ -794,7 +711,65 @@ struct Loading<'l> {
     complete_from: Option<Offset>,
 }
 
-impl Loading<'_> {
+impl<'l> Loading<'l> {
+    /// Starts from the offsets with which `log` was created.
+    fn new(
+        log: &'l Arc<Inner>,
+        mode: RecoveryMode,
+        kind: DirKind,
+        clean: bool,
+        checkpoint: Option<LogState>,
+        is_contiguous: bool,
+        report: &'l mut LoadReport,
+    ) -> Self {
+        let Marks { log_start, recovery_point, .. } = log.marks();
+        Loading {
+            log,
+            mode,
+            kind,
+            clean,
+            log_start,
+            recovery_point,
+            unflushed: recovery_point,
+            report,
+            doubts: ReplayWarnings::default(),
+            present: BTreeSet::new(),
+            emptied: BTreeSet::new(),
+            overflowed: None,
+            appended_part: None,
+            resumed_at: Offset::ZERO,
+            has_no_producers: false,
+            has_all_epochs: false,
+            may_resume: !clean && kind == DirKind::Current,
+            lacks_snapshot: false,
+            kept_snapshots: BTreeSet::new(),
+            checkpoint,
+            is_contiguous,
+            complete_from: None,
+        }
+    }
+
+    /// Loads and recovers the segments under the writer lock. Returns the resume point that was used, or 0.
+    fn run(mut self, entries: Vec<Entry>, observer: Option<Observer>) -> Result<Offset> {
+        let log = self.log;
+        if has_empty_epoch_file(&entries) {
+            *log.epoch_file.lock() = EpochFile::Empty;
+        }
+
+        log.locked(|writer| {
+            self.load(writer, entries).inspect_err(|_| log.segments().abandon())?;
+            (self.report.doubts, self.report.more_doubts) = self.doubts.into_parts();
+            let segments = log.segments().refreshed();
+            *log.segments.write() = Arc::new(segments);
+
+            if let Some(observer) = observer {
+                observer.notify(log.marks().high_watermark.offset);
+                writer.observer = Some(observer);
+            }
+            Ok(self.resumed_at)
+        })
+    }
+
     fn folder(&mut self) -> Folder<'_> {
         Folder {
             backend: &*self.log.backend,
@@ -826,7 +801,11 @@ impl Loading<'_> {
     }
 
     /// Opens and recovers the segments, then initializes the offsets, leader epochs and producer state.
-    fn load(&mut self, writer: &mut Writer, kind: DirKind, files: &[SegmentFile]) -> Result<()> {
+    fn load(&mut self, writer: &mut Writer, entries: Vec<Entry>) -> Result<()> {
+        let kind = self.kind;
+        let stored_high_watermark = self.checkpoint.map(|stored| stored.high_watermark);
+        let files = &self.finish_swaps(entries)?;
+
         self.check_listed_segments(files)?;
         self.check_needed_snapshot(files)?;
         self.open_segments(files)?;
@@ -840,7 +819,7 @@ impl Loading<'_> {
             self.set_aside_superseded()?;
             self.verify_log_tail()?;
         }
-        let known_end = self.split_and_recover(writer, kind)?;
+        let known_end = self.split_and_recover(writer)?;
         self.check_recovered_segments(known_end)?;
         self.rebuild_unsynced_indexes()?;
 
@@ -878,7 +857,7 @@ impl Loading<'_> {
             log.sync_inherited()?;
         }
         let recovered_from =
-            self.report.recovered.first().map_or(log_end, |&base| base.max(*self.resumed_at));
+            self.report.recovered.first().map_or(log_end, |&base| base.max(self.resumed_at));
         log.abort_check.trust_from(recovered_from);
 
         // Recovery has found the epochs of its segments, unless the file already had later ones.
@@ -901,7 +880,12 @@ impl Loading<'_> {
         log.need_snapshot_at(writer, log.replay_start(&(log_start..log_end)))?;
         log.last_flush_ms.store(log.clock.now_ms(), Ordering::Relaxed);
         log.high_watermark_moved(writer);
-        Ok(())
+
+        let Some(high_watermark) = stored_high_watermark else { return Ok(()) };
+        log.marks.write().set_high_watermark(high_watermark);
+        log.high_watermark_moved(writer);
+        let is_as_closed = self.clean && !self.report.has_topic_id && self.report.has_no_changes();
+        log.recorder.opened(log, self.complete_from, is_as_closed)
     }
 
     /// Checks the offsets of the last claimed batch before any index is rebuilt, unless the log ends as expected.
@@ -929,7 +913,7 @@ impl Loading<'_> {
             return Ok(());
         };
 
-        if !self.has_empty_epoch_file || !log.mode.is_only_copy() {
+        if *log.epoch_file.lock() != EpochFile::Empty || !log.mode.is_only_copy() {
             return Ok(());
         }
 
@@ -944,7 +928,7 @@ impl Loading<'_> {
     }
 
     /// Splits overflowing segments and recovers the unflushed ones. Returns the log end offset if that has found it.
-    fn split_and_recover(&mut self, writer: &mut Writer, kind: DirKind) -> Result<Option<Offset>> {
+    fn split_and_recover(&mut self, writer: &mut Writer) -> Result<Option<Offset>> {
         let stored_start = self.log_start;
         if self.log.is_tiered()
             && let Some(first) = self.log.segments().first_base()
@@ -957,7 +941,7 @@ impl Loading<'_> {
                 self.finish_split(split, &mut writer.deferred)?;
             }
             self.rebuild_missing(writer)?;
-            let known_end = if kind == DirKind::Deleted { None } else { self.recover(writer)? };
+            let known_end = if self.kind == DirKind::Deleted { None } else { self.recover(writer)? };
             let Some(split) = self.overflowed.take() else { break known_end };
             self.finish_split(split, &mut writer.deferred)?;
             self.report.recovered.clear();

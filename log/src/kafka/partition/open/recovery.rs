@@ -396,7 +396,7 @@ impl Loading<'_> {
             if self.may_resume { hooks::resume_point(log, segment, self.recovery_point)? } else { None };
         let start = point.map_or(base, |point| point.segment.next_offset);
         if point.is_some() {
-            *self.resumed_at = start;
+            self.resumed_at = start;
         }
         if point.is_some_and(|point| !point.has_producers) {
             log.restart_without_producers(writer, self.log_start, start)?;
