@@ -139,14 +139,11 @@ impl Marks {
         true
     }
 
-    /// Sets the high watermark to the log end if it is at or above it. Returns whether the mark changed.
-    pub(crate) fn refresh_high_watermark(&mut self) -> bool {
+    /// Sets the high watermark to the log end if it is at or above it.
+    pub(crate) fn refresh_high_watermark(&mut self) {
         if self.high_watermark.offset >= self.log_end.offset {
-            let moved = self.high_watermark != self.log_end;
             self.high_watermark = self.log_end;
-            return moved;
         }
-        false
     }
 
     /// Sets the high watermark to `offset`, clamped to `[log_start, log_end]`; returns the offset set.
@@ -244,10 +241,12 @@ mod tests {
     #[test]
     fn refresh_lowers_the_high_watermark_to_the_log_end() {
         let mut below = marks(0, 8, 10);
-        assert_eq!((below.refresh_high_watermark(), below.high_watermark.offset.get()), (false, 8));
+        below.refresh_high_watermark();
+        assert_eq!(below.high_watermark.offset.get(), 8);
+
         let mut above = marks(0, 12, 10);
-        assert_eq!((above.refresh_high_watermark(), above.high_watermark), (true, above.log_end));
-        assert!(!above.refresh_high_watermark());
+        above.refresh_high_watermark();
+        assert_eq!(above.high_watermark, above.log_end);
     }
 
     #[test]
