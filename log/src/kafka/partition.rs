@@ -488,8 +488,16 @@ impl Inner {
         result
     }
 
+    /// Extracts the segment settings from the topic configuration.
     pub(crate) fn segment_config(&self) -> SegmentConfig {
-        segment_config(&self.config())
+        let config = self.config();
+        SegmentConfig {
+            index_interval_bytes: u32::try_from(config.index_interval_bytes).unwrap_or(0),
+            index_size_max: u32::try_from(config.segment_index_bytes).unwrap_or(0),
+            preallocate: config.preallocate.then(|| u64::try_from(config.segment_size_max()).unwrap_or(0)),
+            roll_jitter_ms: config.segment_jitter(random() as u32),
+            ..SegmentConfig::default()
+        }
     }
 
     /// Returns the settings of a segment that can become the active one.
@@ -550,17 +558,6 @@ impl Inner {
     }
 }
 
-/// Extracts the segment settings from a topic configuration.
-pub(crate) fn segment_config(config: &LogConfig) -> SegmentConfig {
-    SegmentConfig {
-        index_interval_bytes: u32::try_from(config.index_interval_bytes).unwrap_or(0),
-        index_size_max: u32::try_from(config.segment_index_bytes).unwrap_or(0),
-        preallocate: config.preallocate.then(|| u64::try_from(config.segment_size_max()).unwrap_or(0)),
-        roll_jitter_ms: config.segment_jitter(random() as u32),
-        ..SegmentConfig::default()
-    }
-}
-
 /// `max.message.bytes`.
 pub(crate) fn batch_size_max(config: &LogConfig) -> u64 {
     u64::try_from(config.max_message_bytes).unwrap_or(0)
@@ -608,7 +605,7 @@ impl Log {
     /// Removes the deleted files that a scheduler [holds](Scheduler::holds_removals).
     #[doc(hidden)]
     pub fn remove_deleted_files(&self) {
-        self.inner.run_removals();
+        self.inner.removals.run_of(self.inner.as_owner(), &|_| true);
     }
 
     /// Returns the most recent error from a background task, such as the flush after a roll, a file deletion

@@ -213,12 +213,7 @@ impl Inner {
         deferred.0.push(Work::Removal(Box::new(removal), delay_ms));
     }
 
-    /// Removes the log's deleted files now.
-    pub(crate) fn run_removals(&self) {
-        self.removals.run_of(self.as_owner(), &|_| true);
-    }
-
-    fn as_owner(&self) -> Owner {
+    pub(super) fn as_owner(&self) -> Owner {
         Owner::Log(std::ptr::from_ref(self).addr())
     }
 

@@ -856,8 +856,7 @@ impl<'l> Loading<'l> {
         if !self.clean && !files.is_empty() && self.mode.repairer.is_none() {
             log.sync_inherited()?;
         }
-        let recovered_from =
-            self.report.recovered.first().map_or(log_end, |&base| base.max(self.resumed_at));
+        let recovered_from = self.report.recovered.first().map_or(log_end, |&base| base.max(self.resumed_at));
         log.abort_check.trust_from(recovered_from);
 
         // Recovery has found the epochs of its segments, unless the file already had later ones.

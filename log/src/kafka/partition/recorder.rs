@@ -153,8 +153,7 @@ impl Recorder {
 
     /// Returns the highest offset up to `end` at which the log is known to have had no producers.
     pub(super) fn last_without_producers(&self, end: Offset) -> Option<Offset> {
-        let (first, last) = self.state.as_ref()?.no_producers()?;
-        (first <= end).then_some(last.min(end))
+        self.state.as_ref()?.no_producers(end).map(|(_, last)| last)
     }
 
     /// Records that the log had no producers from `first` to `last`. Returns `false` if it needs a snapshot for that.

@@ -57,8 +57,8 @@ impl Log {
     /// The same as [`roll`](Self::roll).
     #[doc(hidden)]
     pub fn roll_if_space_is_low(&self, size_min: u64) -> Result<()> {
-        let (size, names) = (self.active_size()?, self.inner.backend.names());
-        if size >= size_min && names.available_space(self.dir()).is_some_and(|free| free < size) {
+        let size = self.active_size()?;
+        if size >= size_min && self.inner.has_less_space_than(size) {
             self.roll(None)?;
         }
         Ok(())

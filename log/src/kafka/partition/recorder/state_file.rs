@@ -145,8 +145,9 @@ impl StateFile {
         closed.is_some() && closed != log.segments().active().map(|active| active.base_offset())
     }
 
-    pub(super) fn no_producers(&self) -> Option<(Offset, Offset)> {
-        self.open.lock().no_producers
+    /// Returns the inclusive range up to `end` in which the log had no producers.
+    pub(super) fn no_producers(&self, end: Offset) -> Option<(Offset, Offset)> {
+        up_to(self.open.lock().no_producers, end)
     }
 
     /// Notes for the next write that the log had no producers from `first` to `last`, and returns whether that is possible.
