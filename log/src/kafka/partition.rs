@@ -198,9 +198,6 @@ pub(crate) struct Inner {
     pub(crate) writer: Mutex<Writer>,
     /// Set once by the first failed sync or write; the log is read-only from then on.
     pub(crate) fence: Fence,
-    /// The time of the last flush, or of opening. Relaxed, because it orders nothing. It is outside `writer`
-    /// so that producers woken by the same sync do not contend for that lock.
-    pub(crate) last_flush_ms: AtomicI64,
     /// The timestamp of the segment at which time-based retention last stopped. Relaxed: it publishes no data.
     pub(crate) oldest_retained_ms: AtomicI64,
     /// The callers waiting for durability.
@@ -617,13 +614,6 @@ impl Log {
     /// Returns the current configuration.
     pub fn config(&self) -> Arc<LogConfig> {
         self.inner.config()
-    }
-
-    /// Returns the time of the last flush in Unix milliseconds. Initially this is the time the log was
-    /// opened.
-    #[doc(hidden)]
-    pub fn last_flush_ms(&self) -> i64 {
-        self.inner.last_flush_ms.load(Ordering::Relaxed)
     }
 
     /// Replaces the configuration. Roll, retention and flush settings apply immediately. Index size and

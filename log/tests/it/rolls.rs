@@ -308,14 +308,13 @@ fn rolling_an_empty_segment_replaces_it() {
 }
 
 #[test]
-fn flush_updates_the_recovery_point_and_flush_time() {
+fn flush_updates_the_recovery_point() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 1, 1, 100);
-    assert_eq!((log.recovery_point().get(), log.last_flush_ms()), (0, 10_000_000));
-    bench.clock.set(10_000_001);
+    assert_eq!(log.recovery_point().get(), 0);
     log.flush(false).expect("flushed");
-    assert_eq!((log.recovery_point().get(), log.last_flush_ms()), (1, 10_000_001));
+    assert_eq!(log.recovery_point().get(), 1);
 }
 
 #[test]

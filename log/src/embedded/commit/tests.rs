@@ -146,10 +146,10 @@ fn a_recovered_log_is_flushed_once_before_it_uses_the_journal() {
         log.advance_high_watermark(log.appended_end());
 
         let flushes = |_| {
-            let before = log.last_flush_ms();
+            let before = log.pressure().flushes;
             fixture.timer.advance(1);
             fixture.commit(0, 10);
-            log.last_flush_ms() > before
+            log.pressure().flushes > before
         };
         let case = format!("{unsynced} unsynced, truncated: {truncates}");
         assert_eq!([(); 2].map(flushes), expected, "{case}");

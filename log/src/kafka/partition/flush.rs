@@ -139,9 +139,7 @@ impl Inner {
             // This precedes the durable offset, so that an acknowledged record is readable.
             self.commit_flushed(writer, reached, &begun);
         }
-        if self.marks.write().flushed(reached, &begun) {
-            self.last_flush_ms.store(self.clock.now_ms(), Ordering::Relaxed);
-        }
+        self.marks.write().flushed(reached, &begun);
         Ok(())
     }
 

@@ -128,15 +128,12 @@ impl Marks {
     }
 
     /// Advances the recovery point to `end` after a sync. `begun` holds the marks from before the sync.
-    /// Returns `false` and changes nothing if a truncation intervened, because those offsets may now hold
-    /// unsynced records.
-    pub(crate) fn flushed(&mut self, end: Offset, begun: &Marks) -> bool {
-        if self.truncations != begun.truncations {
-            return false;
+    /// Changes nothing if a truncation intervened, because those offsets may now hold unsynced records.
+    pub(crate) fn flushed(&mut self, end: Offset, begun: &Marks) {
+        if self.truncations == begun.truncations {
+            self.recovery_point = self.recovery_point.max(end);
+            self.durable = self.durable.max(end);
         }
-        self.recovery_point = self.recovery_point.max(end);
-        self.durable = self.durable.max(end);
-        true
     }
 
     /// Sets the high watermark to the log end if it is at or above it.
@@ -212,14 +209,15 @@ mod tests {
     fn flush_overtaken_by_a_truncation_is_ignored() {
         let mut marks = marks(0, 0, 10);
         let begun = marks;
-        assert!(marks.flushed(Offset::new(6), &begun));
+        marks.flushed(Offset::new(6), &begun);
+        assert_eq!(marks.durable.get(), 6);
         let place = |position| LogPosition { segment: Offset::ZERO, position };
         marks.truncate(Offset::new(4), Offset::new(4), place(40));
         marks.set_log_end(Offset::new(20), place(200));
-        assert!(!marks.flushed(Offset::new(10), &begun));
+        marks.flushed(Offset::new(10), &begun);
         assert_eq!((marks.recovery_point.get(), marks.durable.get()), (4, 4));
         let begun = marks;
-        assert!(marks.flushed(Offset::new(10), &begun));
+        marks.flushed(Offset::new(10), &begun);
         assert_eq!((marks.recovery_point.get(), marks.durable.get()), (10, 10));
     }
 

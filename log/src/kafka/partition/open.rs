@@ -97,7 +97,7 @@ use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::clock::{Clock, SystemClock};
 use crate::runtime::removals::Removals;
 use crate::runtime::scheduler::{DiskScheduler, Scheduler, SharedScheduler};
-use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
+use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, RwLock};
 use crate::{file_limits, own_files};
 
 pub(crate) use self::gaps::check_end_of_rolling_log;
@@ -616,7 +616,6 @@ impl Inner {
                 ..Writer::default()
             }),
             fence: Fence::new(Arc::clone(&waiters)),
-            last_flush_ms: AtomicI64::new(0),
             oldest_retained_ms: AtomicI64::new(i64::MIN),
             group_commit: GroupCommit::default(),
             store: hooks::PartitionStore::new(),
@@ -877,7 +876,6 @@ impl<'l> Loading<'l> {
 
         self.load_producers(writer, log_start, log_end)?;
         log.need_snapshot_at(writer, log.replay_start(&(log_start..log_end)))?;
-        log.last_flush_ms.store(log.clock.now_ms(), Ordering::Relaxed);
         log.high_watermark_moved(writer);
 
         let Some(high_watermark) = stored_high_watermark else { return Ok(()) };
