@@ -364,8 +364,8 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "swap-publishes-older-list",
         file: "log/src/kafka/partition/segment_swap.rs",
-        find: "self.locked(|writer, _| {\n            // Update the list, then the marks.",
-        replace: "let older = self.segments(); self.locked(|writer, _| { if $ON { *self.segments.write() = older; } //",
+        find: "self.locked(|writer| {\n            // Update the list, then the marks.",
+        replace: "let older = self.segments(); self.locked(|writer| { if $ON { *self.segments.write() = older; } //",
         model: "append_concurrent_with_a_swap_is_kept",
     },
 ];
