@@ -2,7 +2,6 @@
 
 mod backward;
 pub(crate) mod cursor;
-pub(crate) mod load;
 mod record;
 mod topic;
 
@@ -14,7 +13,6 @@ use kseg_log::Isolation;
 use kseg_log::internal::store::try_record_async;
 
 use self::cursor::Cursor;
-use self::load::Load;
 pub use self::record::{RecordRef, StoredRecord};
 use crate::convert::{to_offset, to_timestamp};
 use crate::error::{Error, Result};
@@ -138,7 +136,7 @@ impl Partition {
         let is_filled = poll_fn(|context| cursor.poll_fill(context)).await;
         if !(is_filled && cursor.advance_buffered()) {
             let has_record;
-            (has_record, cursor) = Load::start(self, cursor).await;
+            (has_record, cursor) = cursor.load(self).await;
             if !has_record? {
                 return Ok(None);
             }

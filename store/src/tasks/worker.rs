@@ -19,6 +19,9 @@ use crate::sync::{Mutex, may_block, panics, spawn};
 /// The waiting tasks of a lane, or `None` while it runs nothing.
 type Tasks = Mutex<Option<VecDeque<Task>>>;
 
+/// The topics and positions of the calls whose futures were dropped, and that have not finished.
+type Cancelled = Arc<Mutex<Vec<String>>>;
+
 /// The most lanes that subjects have to themselves. Further subjects share them.
 const SUBJECT_LANES_MAX: usize = 32;
 
@@ -32,8 +35,7 @@ pub(crate) struct Worker {
     lanes: [Arc<Tasks>; 4],
     /// The lanes that subjects are using.
     subject_lanes: Mutex<Vec<(u64, Arc<Tasks>)>>,
-    /// The topics and positions of the calls whose futures were dropped, and that have not finished.
-    cancelled: Arc<Mutex<Vec<String>>>,
+    cancelled: Cancelled,
 }
 
 /// A queue of the worker. Long calls have their own, so that they do not delay short ones.
@@ -57,6 +59,7 @@ impl Lane {
 }
 
 /// The state that a call shares with its task.
+#[derive(Debug)]
 struct Slot<T> {
     result: Option<Result<T, Box<dyn Any + Send>>>,
     waker: Waker,
@@ -73,9 +76,48 @@ enum CallState {
 }
 
 /// The result of a task. It counts as cancelled if it is dropped before the task has finished.
+#[derive(Debug)]
 pub(crate) struct Call<T> {
     slot: Arc<Mutex<Slot<T>>>,
-    cancelled: Arc<Mutex<Vec<String>>>,
+    /// The worker's list of cancelled changes, if the call belongs there.
+    cancelled: Option<Cancelled>,
+}
+
+impl<T: Send + 'static> Call<T> {
+    /// Returns a call, and the task that completes it on any thread. A panic of `work` continues in the caller.
+    pub(crate) fn new(work: impl FnOnce() -> T + Send + 'static) -> (Call<T>, Task) {
+        Call::of_change(String::new(), None, work)
+    }
+
+    fn of_change(
+        subject: String,
+        cancelled: Option<Cancelled>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> (Call<T>, Task) {
+        let slot = Arc::new(Mutex::new(Slot {
+            subject,
+            result: None,
+            waker: Waker::noop().clone(),
+            state: CallState::Awaited,
+        }));
+        let call = Call { slot: Arc::clone(&slot), cancelled: cancelled.clone() };
+
+        let task = move || {
+            let result = catch_unwind(AssertUnwindSafe(work));
+            let mut slot = slot.lock();
+            slot.result = Some(result);
+            if std::mem::replace(&mut slot.state, CallState::Finished) == CallState::Cancelled
+                && let Some(cancelled) = cancelled
+            {
+                cancelled.lock().extract_if(.., |subject| *subject == slot.subject).next();
+            }
+
+            let waker = std::mem::replace(&mut slot.waker, Waker::noop().clone());
+            drop(slot);
+            waker.wake();
+        };
+        (call, Box::new(task))
+    }
 }
 
 impl<T> Future for Call<T> {
@@ -93,10 +135,11 @@ impl<T> Future for Call<T> {
 
 impl<T> Drop for Call<T> {
     fn drop(&mut self) {
+        let Some(cancelled) = &self.cancelled else { return };
         let mut slot = self.slot.lock();
         if slot.state == CallState::Awaited {
             slot.state = CallState::Cancelled;
-            self.cancelled.lock().push(slot.subject.clone());
+            cancelled.lock().push(slot.subject.clone());
         }
     }
 }
@@ -138,7 +181,9 @@ impl Worker {
             return result.unwrap_or_else(|panic| resume_unwind(panic));
         }
 
-        self.start_change(Arc::clone(tasks), subject, work).await
+        let (call, task) = Call::of_change(subject, Some(Arc::clone(&self.cancelled)), work);
+        run(Arc::clone(tasks), task);
+        call.await
     }
 
     /// Queues blocking I/O in `lane` at once. It runs even if the result is never awaited.
@@ -147,37 +192,8 @@ impl Worker {
         lane: Lane,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Call<T> {
-        self.start_change(self.tasks_of(lane), String::new(), work)
-    }
-
-    fn start_change<T: Send + 'static>(
-        &self,
-        tasks: Arc<Tasks>,
-        subject: String,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Call<T> {
-        let slot = Arc::new(Mutex::new(Slot {
-            subject,
-            result: None,
-            waker: Waker::noop().clone(),
-            state: CallState::Awaited,
-        }));
-        let call = Call { slot: Arc::clone(&slot), cancelled: Arc::clone(&self.cancelled) };
-        let cancelled = Arc::clone(&self.cancelled);
-
-        let task = move || {
-            let result = catch_unwind(AssertUnwindSafe(work));
-            let mut slot = slot.lock();
-            slot.result = Some(result);
-            if std::mem::replace(&mut slot.state, CallState::Finished) == CallState::Cancelled {
-                cancelled.lock().extract_if(.., |subject| *subject == slot.subject).next();
-            }
-
-            let waker = std::mem::replace(&mut slot.waker, Waker::noop().clone());
-            drop(slot);
-            waker.wake();
-        };
-        run(tasks, Box::new(task));
+        let (call, task) = Call::new(work);
+        run(self.tasks_of(lane), task);
         call
     }
 

@@ -21,10 +21,14 @@ use crate::error::{Error, Result};
 use crate::handles::partition::Partition;
 use crate::recent::Recent;
 use crate::space::offload::ArchiveSource;
+use crate::tasks::worker::Call;
 use crate::write::queue::Queue;
 
 /// The number of other partitions for which a reader of a topic starts reads while it waits for the device.
 pub(crate) const READ_AHEAD_PARTITIONS: usize = 15;
+
+/// A future for the result of [`Cursor::advance`], and the cursor. It does not keep the store open.
+pub(crate) type Load = Call<(Result<bool>, Box<Cursor>)>;
 
 /// A position in a partition. Only [`fill`](Self::fill) and [`advance`](Self::advance) wait for I/O.
 #[derive(Debug)]
@@ -162,6 +166,15 @@ impl Cursor {
                 advanced => return advanced,
             }
         }
+    }
+
+    /// Calls [`advance`](Self::advance) on the blocking pool of `partition`.
+    pub(crate) fn load(mut self: Box<Self>, partition: &Partition) -> Load {
+        let (load, task) = Call::new(move || (self.advance(), self));
+
+        let queue = partition.queue_of_cursor();
+        queue.log().on_own_disk(|| queue.timer().spawn_blocking("read-records", task));
+        load
     }
 
     /// Prepares to read on after `error`, or returns it with the offset after its damage.

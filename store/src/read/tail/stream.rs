@@ -17,8 +17,7 @@ use kseg_log::read::Readable;
 use crate::error::Result;
 use crate::handles::partition::Partition;
 use crate::read::reader::StoredRecord;
-use crate::read::reader::cursor::{Cursor, RecordOrigin};
-use crate::read::reader::load::Load;
+use crate::read::reader::cursor::{Cursor, Load, RecordOrigin};
 use crate::recent::Recent;
 
 /// The largest buffer that a stream keeps while it waits for new records.
@@ -168,10 +167,6 @@ impl RecordStream {
         }
         self.shared.shrink_to(IDLE_BYTES_MAX / size_of::<OwnedRecord>());
     }
-
-    fn load(&self, cursor: Box<Cursor>) -> State {
-        State::Loading(Load::start(&self.partition, cursor))
-    }
 }
 
 impl Stream for RecordStream {
@@ -201,7 +196,7 @@ impl Stream for RecordStream {
                         let readable = log.readable(&cursor.buffer);
                         State::Waiting(cursor, readable)
                     } else {
-                        self.load(cursor)
+                        State::Loading(cursor.load(&self.partition))
                     }
                 }
                 State::Waiting(mut cursor, mut readable) => match Pin::new(&mut readable).poll(context) {
@@ -226,7 +221,7 @@ impl Stream for RecordStream {
                         self.has_filled = true;
                         State::Buffered(cursor)
                     }
-                    Poll::Ready(false) => self.load(cursor),
+                    Poll::Ready(false) => State::Loading(cursor.load(&self.partition)),
                     Poll::Pending => {
                         self.state = State::Filling(cursor);
                         return Poll::Pending;
