@@ -11,7 +11,7 @@ use crate::tasks::worker::Lane;
 use crate::topics::catalog::TopicState;
 use crate::topics::positions::{Access, Key, Slot, TOPIC, create, first_queue, pending_save};
 use crate::write::queue::Queue;
-use crate::write::save::{Interest, Save, Saves};
+use crate::write::save::{Interest, Save, Saves, with_prefix};
 use crate::{Error, Partition, Result};
 
 const MAX_NAME_BYTES: usize = 255;
@@ -220,28 +220,15 @@ pub(crate) async fn prepare_transaction(
 
 /// Removes the positions of a deleted topic.
 pub(crate) fn forget_topic(store: &Arc<Shared>, name: &str) -> Result<()> {
-    let prefix = Key::topic_prefix(name);
-    let keys: Vec<_> = store
-        .positions
-        .saved
-        .lock()
-        .iter()
-        .flat_map(|saved| {
-            saved
-                .range(prefix.clone()..)
-                .map(|(key, _)| key.clone())
-                .take_while(|key| key.starts_with(&prefix))
-        })
-        .collect();
-    remove_unused(store, keys, |key| is_orphan(store, key))
+    remove_unused(store, &Key::topic_prefix(name), |key| is_orphan(store, key))
 }
 
-/// Removes those of `keys`, and those in the overflow table, for which `is_unused` is true.
-pub(crate) fn remove_unused(
-    store: &Arc<Shared>,
-    mut keys: Vec<String>,
-    is_unused: impl Fn(&str) -> bool,
-) -> Result<()> {
+/// Removes the saved keys that start with `prefix`, and those in the overflow table, for which `is_unused` is true.
+pub(crate) fn remove_unused(store: &Shared, prefix: &str, is_unused: impl Fn(&str) -> bool) -> Result<()> {
+    let mut keys = match &*store.positions.saved.lock() {
+        Ok(saved) => with_prefix(saved, prefix).map(|(key, _)| key.clone()).collect(),
+        Err(_) => Vec::new(),
+    };
     keys.retain(|key| is_unused(key));
     if !keys.is_empty() {
         // They affect no consumer, so they can stay until there is space.

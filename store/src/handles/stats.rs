@@ -266,8 +266,9 @@ fn lag(
     positions: &BTreeMap<String, u64>,
 ) -> BTreeMap<String, u64> {
     let prefix = positions::Key::partition_prefix(name, id, index);
-    let lag = positions.range(prefix.clone()..).map_while(|(key, &position)| {
-        Some((key.strip_prefix(&prefix)?.to_owned(), offsets.end.saturating_sub(position.max(offsets.start))))
-    });
-    lag.collect()
+    let mut lag = positions::by_consumer(positions, &prefix);
+    for value in lag.values_mut() {
+        *value = offsets.end.saturating_sub(offsets.start.max(*value));
+    }
+    lag
 }

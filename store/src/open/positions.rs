@@ -26,8 +26,7 @@ pub(super) fn reconcile(store: &Arc<Shared>, warnings: &mut Vec<String>) -> Resu
     let retired = if has_all_names { retired_counts(&all) } else { BTreeSet::new() };
     let is_retired = |key: &str| Key::parse(key).is_some_and(|key| retired.contains(&key));
 
-    let keys = positions.saved.lock().iter().flat_map(|table| table.keys().cloned()).collect();
-    remove_unused(store, keys, |key| is_orphan(store, key) || is_retired(key))?;
+    remove_unused(store, "", |key| is_orphan(store, key) || is_retired(key))?;
 
     let mut losses = Vec::new();
     for (key, position) in all {

@@ -27,7 +27,7 @@ use self::snapshot_writer::{Announcement, SnapshotWriter};
 use crate::sync::{Mutex, block_on};
 use crate::topics::catalog::{Catalog, TopicState};
 use crate::write::queue::Queue;
-use crate::write::save::{Save, Saved, Saves, Table};
+use crate::write::save::{Save, Saved, Saves, Table, with_prefix};
 use crate::{Ack, Error, Result, TopicConfig};
 
 use kseg_log::Offset;
@@ -107,14 +107,9 @@ impl Positions {
 
     /// Returns the positions whose keys start with `prefix`, by the rest of the key.
     pub(crate) fn with_prefix(&self, prefix: &str) -> Result<Table> {
-        let select = |table: &Table| -> Table {
-            let from = table.range(prefix.to_owned()..);
-            from.map_while(|(key, &offset)| Some((key.strip_prefix(prefix)?.to_owned(), offset))).collect()
-        };
-
         // A drain moves positions in the other direction.
-        let overflow = select(&self.overflow.table());
-        let mut found = select(self.saved.lock().as_ref().map_err(Error::clone)?);
+        let overflow = by_consumer(&self.overflow.table(), prefix);
+        let mut found = by_consumer(self.saved.lock().as_ref().map_err(Error::clone)?, prefix);
         found.extend(overflow);
         Ok(found)
     }
@@ -125,6 +120,11 @@ impl Positions {
         }
         Ok(self.saved.lock().as_ref().map_err(Error::clone)?.get(key).copied())
     }
+}
+
+/// Returns the positions in `table` of the partition with this key `prefix`, by the name of their consumer.
+pub(crate) fn by_consumer(table: &Table, prefix: &str) -> Table {
+    with_prefix(table, prefix).map(|(key, &offset)| (key[prefix.len()..].to_owned(), offset)).collect()
 }
 
 /// Returns the name and contents of a file from which a store loads `positions` when it opens, unless there are none.

@@ -12,6 +12,15 @@ use crate::write::record::Record;
 /// Positions by key.
 pub(crate) type Table = BTreeMap<String, u64>;
 
+/// Returns the entries of `map` whose keys start with `prefix`.
+pub(crate) fn with_prefix<'m, V>(
+    map: &'m BTreeMap<String, V>,
+    prefix: &str,
+) -> impl Iterator<Item = (&'m String, &'m V)> {
+    let from = map.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+    from.take_while(move |(key, _)| key.starts_with(prefix))
+}
+
 /// The contents of the internal topic.
 pub(crate) struct Saved {
     table: Mutex<Result<Table>>,
@@ -104,9 +113,7 @@ impl Saves {
     }
 
     pub(crate) fn with_prefix(&self, prefix: &str) -> impl Iterator<Item = &Save> {
-        let from = self.0.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        let found = from.take_while(move |(key, _)| key.starts_with(prefix));
-        found.flat_map(|(_, of_key)| of_key).map(|(_, save)| save)
+        with_prefix(&self.0, prefix).flat_map(|(_, of_key)| of_key).map(|(_, save)| save)
     }
 
     /// Applies and removes the saves whose records are below `end`.
