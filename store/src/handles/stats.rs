@@ -197,34 +197,30 @@ fn snapshot(
     positions: &BTreeMap<String, u64>,
 ) -> PartitionStats {
     let log = queue.log();
-    let start_offset = queue.start_offset().get().unsigned_abs();
-    let end_offset = log.readable_end(Isolation::HighWatermark).get().unsigned_abs();
+    let mut summary = ClosedLog::default();
+    summary.start = queue.start_offset();
+    summary.end = log.readable_end(Isolation::HighWatermark);
+    summary.size = log.sizes().total;
+    summary.segments = log.segment_count() as u32;
+
+    let is_compacted = log.config().cleanup_policy.compact;
+    let local_start = log.readable_start();
+    let archived_end = queue.offload.as_ref().and_then(|offload| offload.archived_end());
     let (state, last_error) = queue.health();
-    let lag = lag((&topic.name, topic.id), index, start_offset..end_offset, positions);
+
     PartitionStats {
-        topic: topic.name.clone(),
-        index,
         state,
         last_error,
-        bytes: log.sizes().total,
-        segments: log.segment_count(),
-        start_offset,
-        local_start_offset: log.readable_start().get().unsigned_abs(),
-        archived_offset: queue
-            .offload
-            .as_ref()
-            .and_then(|one| one.archived_end())
-            .map(|end| end.get().unsigned_abs()),
-        end_offset,
+        local_start_offset: local_start.get().unsigned_abs(),
+        archived_offset: archived_end.map(|end| end.get().unsigned_abs()),
         queued_bytes: queue.queued_bytes() as u64,
-        tombstones_kept_for: if log.config().cleanup_policy.compact { furthest_behind(&lag) } else { None },
-        lag,
         retention_blocked: log.is_retention_blocked(),
         damaged: queue.damage.list(log).iter().map(|damage| from_offsets(&damage.offsets)).collect(),
+        ..closed((&topic.name, topic.id), index, &summary, is_compacted, positions)
     }
 }
 
-/// Returns the statistics of a partition that has not been opened.
+/// Returns the statistics of a partition that has not been opened. Those of an open one build on them.
 fn closed(
     topic: (&str, Uuid),
     index: u32,
@@ -233,7 +229,12 @@ fn closed(
     positions: &BTreeMap<String, u64>,
 ) -> PartitionStats {
     let (start_offset, end_offset) = (log.start.get().unsigned_abs(), log.end.get().unsigned_abs());
-    let lag = lag(topic, index, start_offset..end_offset, positions);
+    let prefix = positions::Key::partition_prefix(topic.0, topic.1, index);
+    let mut lag = positions::by_consumer(positions, &prefix);
+    for value in lag.values_mut() {
+        *value = end_offset.saturating_sub(start_offset.max(*value));
+    }
+
     PartitionStats {
         topic: topic.0.to_owned(),
         index,
@@ -257,18 +258,4 @@ fn closed(
 fn furthest_behind(lag: &BTreeMap<String, u64>) -> Option<String> {
     let behind = lag.iter().filter(|(_, offsets)| **offsets > 0);
     behind.max_by_key(|(_, offsets)| **offsets).map(|(name, _)| name.clone())
-}
-
-fn lag(
-    (name, id): (&str, Uuid),
-    index: u32,
-    offsets: Range<u64>,
-    positions: &BTreeMap<String, u64>,
-) -> BTreeMap<String, u64> {
-    let prefix = positions::Key::partition_prefix(name, id, index);
-    let mut lag = positions::by_consumer(positions, &prefix);
-    for value in lag.values_mut() {
-        *value = offsets.end.saturating_sub(offsets.start.max(*value));
-    }
-    lag
 }
