@@ -66,7 +66,7 @@ pub struct Transaction {
     size: usize,
     failed: Option<Error>,
     /// Whether it has only positions, which are [quiet](Save::is_quiet).
-    is_quiet: bool,
+    pub(crate) is_quiet: bool,
 }
 
 /// Stands in for a destructor of [`Transaction`], whose commit moves its fields.

@@ -39,10 +39,9 @@ impl Consumer {
         poll_fn(|context| self.poll_commit(context)).await?;
 
         if self.topic.store.catalog.committer.is_some() && self.unsaved(0).len() > 1 {
-            match self.submit(0, Transaction::for_positions(&self.topic.store)).await {
-                Ok(ack) => self.running = Some(RunningCommit { ack, records: 0, has_fallback: true }),
+            match self.begin_commit(0, Transaction::for_positions(&self.topic.store)).await {
                 Err(error) if error.is_disk_full() => {}
-                Err(error) => return Err(error),
+                begun => begun?,
             }
             poll_fn(|context| self.poll_commit(context)).await?;
         }
@@ -59,20 +58,17 @@ impl Consumer {
     }
 
     /// Queues `transaction` with the positions after the first `records` of the buffer.
-    pub(super) async fn begin_commit(&mut self, records: usize, transaction: Transaction) -> Result<()> {
-        let ack = self.submit(records, transaction).await?;
-        self.running = Some(RunningCommit { ack, records, has_fallback: false });
-        Ok(())
-    }
-
-    async fn submit(&mut self, records: usize, mut transaction: Transaction) -> Result<Ack> {
+    pub(super) async fn begin_commit(&mut self, records: usize, mut transaction: Transaction) -> Result<()> {
         assert!(self.running.is_none(), "a consumer has one commit at a time");
         let _leases = transaction.lease_positions()?;
         for (index, offset) in self.unsaved(records) {
             transaction.save_position(&self.members[&index].partition, &self.name, offset)?;
         }
 
-        transaction.commit_leased().await
+        let has_fallback = transaction.is_quiet;
+        let ack = transaction.commit_leased().await?;
+        self.running = Some(RunningCommit { ack, records, has_fallback });
+        Ok(())
     }
 
     /// Waits for the running commit, if there is one. This thread runs it if no other does.
