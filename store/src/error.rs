@@ -4,7 +4,7 @@ mod damage;
 mod kind;
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use self::kind::ErrorKind;
@@ -98,6 +98,11 @@ impl Error {
 
     pub(crate) fn invalid(message: impl fmt::Display) -> Error {
         Error::InvalidInput { message: message.to_string() }
+    }
+
+    /// Creates an [`Error::InvalidInput`] about `path`.
+    pub(crate) fn invalid_at(path: &Path, problem: impl fmt::Display) -> Error {
+        Error::invalid(format_args!("{}: {problem}", path.display()))
     }
 
     /// Returns whether the cause is a disk or a quota without free blocks or inodes.

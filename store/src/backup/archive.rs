@@ -38,10 +38,8 @@ impl Store {
     pub fn flush_archive(&self) -> Result<()> {
         let catalog = &self.shared.catalog;
         let Some(archive) = &catalog.archive else {
-            return Err(Error::invalid(format!(
-                "{}: the store has no archive; open it with StoreBuilder::archive",
-                self.path().display()
-            )));
+            let problem = "the store has no archive; open it with StoreBuilder::archive";
+            return Err(Error::invalid_at(self.path(), problem));
         };
         catalog.commit_queued();
         archive.flush()

@@ -97,7 +97,7 @@ pub(crate) fn finish_interrupted(backend: &dyn Backend, dir: &Path) -> Result<()
     if recover(backend, dir)? {
         return Ok(());
     }
-    Err(Error::invalid(format!("{}: the backup is unfinished; run it again", dir.display())))
+    Err(Error::invalid_at(dir, "the backup is unfinished; run it again"))
 }
 
 /// Finishes a committed backup and discards any other. Returns `false` for an unfinished first backup.

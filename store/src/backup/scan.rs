@@ -71,7 +71,7 @@ impl std::fmt::Debug for Directory {
 impl Directory {
     /// Fails unless the directory is a store.
     pub fn open(backend: Arc<dyn Backend>, path: &Path) -> Result<Directory> {
-        let refuse = |reason| Err(Error::invalid(format!("{}: {reason}", path.display())));
+        let refuse = |reason| Err(Error::invalid_at(path, reason));
         if commit::is_unfinished(&*backend, path)? {
             return refuse("the directory is an unfinished backup");
         }
@@ -439,7 +439,7 @@ fn check_count(root: &Path, partition: &TopicPartition, count: i32) -> Result<()
     if partition.partition < count {
         return Ok(());
     }
-    Err(Error::invalid(format!("{}: {EXTRA_FOLDER}", root.join(partition.to_string()).display())))
+    Err(Error::invalid_at(&root.join(partition.to_string()), EXTRA_FOLDER))
 }
 
 /// Calls `step` up to `tries` times, while it fails because the source has changed.

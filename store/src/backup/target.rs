@@ -332,7 +332,7 @@ fn is_repaired_below(file: &dyn RawFile, start: kseg_log::Offset) -> bool {
 }
 
 pub(super) fn refusal(path: &Path, reason: &str) -> Error {
-    Error::invalid(format!("{}: cannot back up here, because {reason}; use a new directory", path.display()))
+    Error::invalid_at(path, format!("cannot back up here, because {reason}; use a new directory"))
 }
 
 /// Returns the absolute form of a path that may not exist, without symbolic links and `..`.

@@ -124,10 +124,8 @@ impl Partition {
     pub(crate) fn position_key(&self, name: &str) -> Result<String> {
         let (dir, len) = (self.log()?.dir(), name.len());
         if !(1..=MAX_NAME_BYTES).contains(&len) {
-            return Err(Error::invalid(format!(
-                "{}: expected a consumer name of 1 to {MAX_NAME_BYTES} bytes, found {len}",
-                dir.display()
-            )));
+            let problem = format!("expected a consumer name of 1 to {MAX_NAME_BYTES} bytes, found {len}");
+            return Err(Error::invalid_at(dir, problem));
         }
         Ok(self.position_prefix()? + name)
     }

@@ -214,8 +214,8 @@ impl Transaction {
         self.failed.take().map_or(Ok(()), Err)?;
         let store = &self.store;
         let Some(committer) = &store.catalog.committer else {
-            let path = store.catalog.dir.path().display();
-            return Err(Error::invalid(format!("{path}: a transaction requires a journal_size above zero")));
+            let problem = "a transaction requires a journal_size above zero";
+            return Err(Error::invalid_at(store.catalog.dir.path(), problem));
         };
         if !self.saves.is_empty() {
             let queue = consumers::prepare_transaction(store, self.saves.keys()).await?;
@@ -257,10 +257,8 @@ impl Transaction {
 
     fn check_store(&mut self, partition: &Partition) -> Result<()> {
         if !Arc::ptr_eq(&self.store, &partition.store) {
-            let path = partition.path();
-            let foreign =
-                format!("{}: the partition belongs to another store than the transaction", path.display());
-            return self.note(Err(Error::invalid(foreign)));
+            let problem = "the partition belongs to another store than the transaction";
+            return self.note(Err(Error::invalid_at(&partition.path(), problem)));
         }
         self.failed.clone().map_or(Ok(()), Err)
     }

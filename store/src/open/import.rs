@@ -69,7 +69,7 @@ impl Import {
     /// Opens the store at `path`, and checks that it has none of `topics`.
     pub fn begin(backend: Arc<dyn Backend>, path: &Path, topics: Vec<String>) -> Result<Import> {
         if !matches!(LogDir::inspect(&*backend, path)?, DirContents::DataDir) {
-            return Err(Error::invalid(format!("{}: the target is not a store", path.display())));
+            return Err(Error::invalid_at(path, "the target is not a store"));
         }
 
         let store = Store::builder().custom_backend(backend).open_for(path, Purpose::Import)?;
@@ -114,7 +114,7 @@ impl Import {
         let (catalog, root) = (&self.store.shared.catalog, self.store.path());
         let names = catalog.backend.names();
         let missing =
-            || Error::invalid(format!("{}: the source no longer has the topic {name}", root.display()));
+            || Error::invalid_at(root, format!("the source no longer has the topic {name}"));
         let entry = staged.topics()?.topics.remove(name).ok_or_else(missing)?;
         let logs = staged_logs(staged, name, &entry)?;
         let settings = self.settings(staged, name, entry.config)?;

@@ -37,10 +37,7 @@ impl ReadOnlyStore {
     pub(crate) fn open(path: &Path, backend: Arc<dyn Backend>) -> Result<Self> {
         inspect::check_version(&*backend, path)?;
         if inspect::is_unfinished_backup(&*backend, path).map_err(Error::storage)? {
-            return Err(Error::invalid(format!(
-                "{}: the backup is unfinished; run it again",
-                path.display()
-            )));
+            return Err(Error::invalid_at(path, "the backup is unfinished; run it again"));
         }
         let problem = match LogDir::inspect(&*backend, path)? {
             DirContents::DataDir | DirContents::Empty => return Ok(Self { path: path.to_owned(), backend }),
@@ -48,7 +45,7 @@ impl ReadOnlyStore {
             DirContents::Partition => "this is a partition directory; open its parent",
             _ => "this is not a store directory",
         };
-        Err(Error::InvalidInput { message: format!("{}: {problem}", path.display()) })
+        Err(Error::invalid_at(path, problem))
     }
 
     /// Returns the names of the topics, sorted.
@@ -65,9 +62,8 @@ impl ReadOnlyStore {
     /// [`Error::InvalidInput`] if there is no such topic.
     pub fn topic(&self, name: &str) -> Result<ReadOnlyTopic> {
         let found = self.list(name)?.remove(name).filter(|_| name != positions::TOPIC);
-        let mut partitions = found.ok_or_else(|| Error::InvalidInput {
-            message: format!("{}: topic {name:?} does not exist", self.path.display()),
-        })?;
+        let missing = || Error::invalid_at(&self.path, format!("topic {name:?} does not exist"));
+        let mut partitions = found.ok_or_else(missing)?;
         partitions.sort_by_key(ReadOnlyPartition::index);
         for partition in &mut partitions {
             // A read reports a failure here.
@@ -125,9 +121,7 @@ impl ReadOnlyTopic {
     pub fn partition(&self, index: u32) -> Result<ReadOnlyPartition> {
         self.partitions.iter().find(|partition| partition.index == index).cloned().ok_or_else(|| {
             let (name, count) = (&self.name, self.partitions.len());
-            Error::InvalidInput {
-                message: format!("topic {name:?} has no partition {index}; its partition count is {count}"),
-            }
+            Error::invalid(format!("topic {name:?} has no partition {index}; its partition count is {count}"))
         })
     }
 }
