@@ -467,16 +467,8 @@ fn side_files(source: &dyn Source, folder: &str, copy: &PartitionCopy) -> Result
 
 /// Reads a transaction index. A missing one is empty.
 fn read_index(source: &dyn Source, path: &Path) -> Result<Vec<u8>, IoError> {
-    let file = match source.open(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        file => file?,
-    };
-    let len = file.len()?;
-    if len > FILE_LIMIT.size_max {
-        return Err(IoError::new("read", path, ErrorKind::FileTooLarge.into()));
+    match source.open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        file => FILE_LIMIT.read_opened(&*file?),
     }
-    let mut contents = vec![0; len as usize];
-    let read = file.read_at(&mut contents, 0)?;
-    contents.truncate(read);
-    Ok(contents)
 }

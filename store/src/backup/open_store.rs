@@ -153,9 +153,7 @@ impl Source for OpenStore {
 
     fn cut(&mut self) -> Result<Cut, Failure> {
         let catalog = &self.catalog;
-        if *catalog.closed.lock() {
-            return Err(catalog.closed_error().into());
-        }
+        drop(catalog.lock_open()?);
         // An archive keeps the topics that a cut lacks.
         let damage = catalog.wake_available()?;
         let offsets = self.read_offsets();
@@ -189,10 +187,7 @@ impl Source for OpenStore {
 
     fn ensure_id(&self) -> Result<Option<String>> {
         // The lock keeps out other backups, and a shutdown that would release the directory.
-        let closed = self.catalog.closed.lock();
-        if *closed {
-            return Err(self.catalog.closed_error());
-        }
+        let _closed = self.catalog.lock_open()?;
         if let Some(id) = self.id()? {
             return Ok(Some(id));
         }

@@ -34,6 +34,7 @@ use super::cut::{Cut, Listing, Source, Span};
 use super::evidence::check_no_loss;
 use super::manifest::TopicEntry;
 use super::{Failure, commit, read_file};
+use crate::space::remote::Key;
 use crate::sync::sleep;
 use crate::topics::catalog::EXTRA_FOLDER;
 use crate::topics::positions;
@@ -43,9 +44,6 @@ use crate::{Backend, Error, Result, TopicConfig};
 const PAUSE: Duration = Duration::from_millis(10);
 /// The number of times that a folder is listed in a row, if it changes before its files are open.
 const LISTINGS: u32 = 4;
-
-/// A topic id and a partition number.
-type Key = (Uuid, i32);
 
 /// A data directory that is read without a lock.
 pub struct Directory {

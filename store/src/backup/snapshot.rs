@@ -49,10 +49,7 @@ impl<'s> Snapshot<'s> {
         // These locks exclude the other calls that remove segments: changes of topics, deletions and offloading.
         let catalog = self.store.catalog.clone();
         catalog.wake_all()?;
-        let closed = catalog.closed.lock();
-        if *closed {
-            return Err(catalog.closed_error().into());
-        }
+        let _closed = catalog.lock_open()?;
         self.compacted = self.store.compacted()?;
         let topics = catalog.topics();
         let queues = || topics.iter().flat_map(|topic| topic.queues());

@@ -29,9 +29,7 @@ impl Partition {
     pub fn save_position(&self, name: &str, next_offset: u64) -> Result<()> {
         let key = self.checked_key(name, next_offset)?;
         let _lease = self.store.positions.owners.lease(&key, Access::Shared)?;
-        if !self.is_durable_below(next_offset) {
-            self.log()?.ensure_durable()?;
-        }
+        self.sync_below(next_offset)?;
         self.store.catalog.worker.wait_for_cancelled(Lane::Short, &key);
         save(&self.store, &key, next_offset)
     }
@@ -115,6 +113,12 @@ impl Partition {
             .worker
             .change(Lane::Short, key.clone(), move || positions.delete(&catalog, &topic, &key))
             .await
+    }
+
+    /// Makes the records below `offset` durable, unless they are. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn sync_below(&self, offset: u64) -> Result<()> {
+        if self.is_durable_below(offset) { Ok(()) } else { Ok(self.log()?.ensure_durable()?) }
     }
 
     pub(crate) fn is_durable_below(&self, offset: u64) -> bool {

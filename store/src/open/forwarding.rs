@@ -29,8 +29,8 @@ impl Store {
 
     /// Returns the contents of the forwarders' file.
     pub fn read_forwarded(&self) -> Result<Option<Vec<u8>>> {
-        let source = OpenStore::new(&self.shared);
-        FORWARDED_LIMIT.read(source.backend().names(), &self.path().join(FORWARDED)).map_err(Error::storage)
+        let names = self.shared.catalog.backend.names();
+        FORWARDED_LIMIT.read(names, &self.path().join(FORWARDED)).map_err(Error::storage)
     }
 
     /// Replaces the forwarders' file, atomically and durably.
@@ -38,10 +38,8 @@ impl Store {
         // The lock keeps out a shutdown, which would release the directory.
         let _closed = self.shared.catalog.lock_open()?;
 
-        let source = OpenStore::new(&self.shared);
-        FORWARDED_LIMIT
-            .replace(source.backend().names(), &self.path().join(FORWARDED), contents)
-            .map_err(Error::storage)
+        let names = self.shared.catalog.backend.names();
+        FORWARDED_LIMIT.replace(names, &self.path().join(FORWARDED), contents).map_err(Error::storage)
     }
 
     /// Returns the store's id. Fails if the store is closed.
@@ -138,11 +136,6 @@ impl Partition {
     /// Waits for the queued records. Unlike a flush, it leaves their failures to the caller that has appended them.
     pub fn commit_queued(&self) {
         self.queue.iter().for_each(|queue| queue.commit_queued());
-    }
-
-    /// Makes the records below `offset` durable, unless they are.
-    pub fn sync_below(&self, offset: u64) -> Result<()> {
-        if self.is_durable_below(offset) { Ok(()) } else { Ok(self.log()?.ensure_durable()?) }
     }
 }
 

@@ -63,7 +63,7 @@ impl Catalog {
             repair_unopened(&self.dir, Arc::new(ReserveBackend::buffered(&self.reserve)), partition, extent);
 
         if repaired.as_ref().is_err_and(|error| ErrorClass::of(error) == ErrorClass::DiskFull) {
-            let free = self.backend.names().available_space(self.dir.path()).unwrap_or(0);
+            let free = self.available_space().unwrap_or(0);
             self.topics.lock().awaiting_space.insert(partition.topic.clone(), free);
         }
         repaired
@@ -77,7 +77,7 @@ impl Catalog {
 
         let mut errors = Vec::new();
         for (name, earlier) in waiting {
-            if self.backend.names().available_space(self.dir.path()).is_none_or(|free| free > earlier) {
+            if self.available_space().is_none_or(|free| free > earlier) {
                 self.topics.lock().awaiting_space.remove(&name);
                 errors.extend(self.wake(&name).err());
             }

@@ -10,6 +10,7 @@ use kseg_format::{Offset, Timestamp};
 use kseg_log::internal::store::StoreLog;
 use kseg_log::{Log, LogConfig, TopicPartition};
 
+use crate::convert::to_offset;
 use crate::space::removals;
 use crate::space::reserve::Permit;
 use crate::sync::{Condvar, Instant, Mutex, current, on_threads};
@@ -110,9 +111,7 @@ impl PassHost<'_> {
     fn lowest_position(&self, topic: &TopicState, log: &Log) -> Option<Offset> {
         let prefix = Key::partition_prefix(&topic.name, topic.id, log.partition().partition.unsigned_abs());
         match self.positions.with_prefix(&prefix) {
-            Ok(positions) => {
-                positions.into_values().min().map(|lowest| Offset::new(lowest.try_into().unwrap_or(i64::MAX)))
-            }
+            Ok(positions) => positions.into_values().min().map(to_offset),
             // While the positions are unavailable, any tombstone may be unread.
             Err(_) => Some(Offset::ZERO),
         }
