@@ -34,10 +34,9 @@ use kseg_io_backends::internal::{FileLimit, as_background};
 use kseg_log::read::ReadError;
 
 pub use self::access::readers_of;
-pub use self::commit::CONFIG_FILE;
 pub(crate) use self::commit::finish_interrupted;
 use self::copier::Copier;
-pub use self::cut::{Cut, ID_FILE, Listing, Source, Span};
+pub use self::cut::{Cut, Listing, Source, Span};
 pub use self::manifest::{TopicEntry, registered_topics};
 pub use self::open_store::OpenStore;
 pub use self::other_logs::check_no_other_logs;

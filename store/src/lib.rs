@@ -48,15 +48,15 @@ pub use write::record::{IntoBytes, Record};
 /// The items that only other kseg crates use. They can change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use kseg_log::internal::own_files::{CONFIG as CONFIG_FILE, RESTORE_STAGING, STORE_ID as ID_FILE};
     pub use kseg_log::internal::store::{move_entry, read_config_file};
 
     pub use crate::backup::archive::{Attached, Tier};
     pub use crate::backup::{
-        CONFIG_FILE, Cut, Directory, Failure, ID_FILE, Listing, OpenStore, SideFiles, Source, Span,
-        TopicEntry, check_no_other_logs, create_marked, readers_of, registered_topics, write_notice,
-        write_side_files,
+        Cut, Directory, Failure, Listing, OpenStore, SideFiles, Source, Span, TopicEntry,
+        check_no_other_logs, create_marked, readers_of, registered_topics, write_notice, write_side_files,
     };
-    pub use crate::open::import::{Import, RESTORE_STAGING};
+    pub use crate::open::import::Import;
     pub use crate::space::remote::{Chunk, Chunks, DELETED_TOPIC_PREFIX, Key, Remote, archive_error};
     pub use crate::topics::positions::{
         Key as PositionKey, Replay as PositionReplay, TOPIC as POSITIONS_TOPIC, positions_file,

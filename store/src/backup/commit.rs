@@ -39,8 +39,6 @@ use crate::{Backend, Error, Result};
 
 pub(super) const STAGING: &str = own_files::BACKUP_STAGING;
 pub(super) const LOCK: &str = dir_lock::LOCK;
-/// The file with the default settings of a directory.
-pub const CONFIG_FILE: &str = own_files::CONFIG;
 /// The end of the name of a partition's staged file.
 const STAGED: &str = ".staged";
 /// The prefixes of the files that a backup or its opening adds, and that must not outlive it.

@@ -18,12 +18,12 @@ use kseg_format::{BatchHeader, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, RawFile};
 use kseg_log::LogConfig;
 use kseg_log::internal::inspect::{DirSnapshot, Offloaded, judge_gap, memory_file};
-use kseg_log::internal::own_files::POSITIONS_SNAPSHOT;
+use kseg_log::internal::own_files::{CONFIG, POSITIONS_SNAPSHOT, STORE_ID};
 use kseg_log::internal::store::read_config_file;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::read::ReadWarning;
 
-use super::cut::{Cut, ID_FILE, Source, Span, directory_identity};
+use super::cut::{Cut, Source, Span, directory_identity};
 use super::evidence::{accepted_losses, check_compacted, deletions};
 use super::manifest::{self, BackupManifest, PartitionCopy};
 use super::positions::snapshot_at;
@@ -374,7 +374,7 @@ impl<'a> Copier<'a> {
         ];
         files.extend(claims.finish(manifest::registered_topics(&cut.topics))?);
         let config = read_config_file(source.backend(), source.path())?;
-        files.extend(config.map(|config| (commit::CONFIG_FILE, config)));
+        files.extend(config.map(|config| (CONFIG, config)));
         files.extend(Overflow::files(&cut.overflow));
         // An empty file replaces any later one if the backup is copied over its store.
         let copy = snapshot_at(source, cut)?.map(positions::Snapshot::into_file);
@@ -385,7 +385,7 @@ impl<'a> Copier<'a> {
         let store = source.ensure_id()?;
         let is_archived = !requests.is_empty() || partitions.values().any(|copy| copy.offloaded);
         files.extend(
-            store.as_ref().filter(|_| is_archived).map(|id| (ID_FILE, format!("{id}\n").into_bytes())),
+            store.as_ref().filter(|_| is_archived).map(|id| (STORE_ID, format!("{id}\n").into_bytes())),
         );
         unsynced
             .extend(files.into_iter().map(|(name, contents)| (target.staging.join(name), Some(contents))));

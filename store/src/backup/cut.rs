@@ -11,14 +11,11 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, OpenHow, RawFile};
 use kseg_log::internal::files::{OffsetCheckpoint, dir_lock};
 use kseg_log::internal::inspect::Offloaded;
-use kseg_log::internal::own_files;
+use kseg_log::internal::own_files::STORE_ID;
 
 use super::manifest::Topics;
 use super::{Failure, read_file};
 use crate::{Backend, Result};
-
-/// The file that identifies a store to its backups and archives, even after all its topics were replaced.
-pub const ID_FILE: &str = own_files::STORE_ID;
 
 /// The state of a store at one moment.
 #[derive(Debug, Default, PartialEq)]
@@ -131,7 +128,7 @@ pub trait Source {
 
     /// Returns the store's id, if it has one.
     fn id(&self) -> Result<Option<String>> {
-        let bytes = read_file(self.backend(), &self.path().join(ID_FILE))?;
+        let bytes = read_file(self.backend(), &self.path().join(STORE_ID))?;
         let id = bytes.map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
         // All stores with an emptied or erased file would have the same id.
         Ok(id.filter(|id| id.bytes().any(|byte| byte.is_ascii_alphanumeric())))

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_log::Isolation;
 use kseg_log::internal::inspect::Offloaded;
+use kseg_log::internal::own_files::STORE_ID;
 use kseg_log::internal::store::{Frozen, StoreLog};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 
 use super::Failure;
-use super::cut::{Cut, ID_FILE, Listing, Source, Span};
+use super::cut::{Cut, Listing, Source, Span};
 use super::manifest::TopicEntry;
 use crate::handles::store::Shared;
 use crate::space::reserve::Permit;
@@ -194,7 +195,7 @@ impl Source for OpenStore {
 
         let _permit = Permit::new();
         let id = format!("{:016x}{:016x}\n", random(), random());
-        let written = self.backend().names().replace(&self.path().join(ID_FILE), id.as_bytes());
+        let written = self.backend().names().replace(&self.path().join(STORE_ID), id.as_bytes());
         self.catalog.unless_disk_full(written.map_err(Error::storage))?;
         self.id()
     }

@@ -14,9 +14,8 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_log::LogDir;
 use kseg_log::config::{ConfigResolver, ConfigSources};
 use kseg_log::directory::DirContents;
-use kseg_log::internal::inspect::Offloaded;
-use kseg_log::internal::own_files::deletion_marker;
-use kseg_log::internal::{inspect, own_files};
+use kseg_log::internal::inspect::{self, Offloaded};
+use kseg_log::internal::own_files::{RESTORE_STAGING, deletion_marker};
 
 use super::builder::Purpose;
 use crate::backup::{self, Directory, Source, TopicEntry};
@@ -24,9 +23,6 @@ use crate::handles::store::check_not_reserved;
 use crate::topics::config::{Settings, pairs};
 use crate::topics::positions::{Key, Slot};
 use crate::{Backend, Error, ReadOnlyStore, RecoveryReport, Result, Store, TopicConfig};
-
-/// The folder in which a restore builds its partitions.
-pub const RESTORE_STAGING: &str = own_files::RESTORE_STAGING;
 
 /// The settings that remove records. A topic keeps their values even if it has inherited them from its directory.
 const CLEANUP_KEYS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
@@ -113,8 +109,7 @@ impl Import {
     fn add(&self, staged: &Directory, name: &str) -> Result<Uuid> {
         let (catalog, root) = (&self.store.shared.catalog, self.store.path());
         let names = catalog.backend.names();
-        let missing =
-            || Error::invalid_at(root, format!("the source no longer has the topic {name}"));
+        let missing = || Error::invalid_at(root, format!("the source no longer has the topic {name}"));
         let entry = staged.topics()?.topics.remove(name).ok_or_else(missing)?;
         let logs = staged_logs(staged, name, &entry)?;
         let settings = self.settings(staged, name, entry.config)?;
