@@ -42,6 +42,7 @@ pub use self::open_store::OpenStore;
 pub use self::other_logs::check_no_other_logs;
 pub use self::restored::{SideFiles, write_side_files};
 pub use self::scan::Directory;
+use self::scan::repeat;
 use self::snapshot::Snapshot;
 pub(crate) use self::standby::Standby;
 use self::target::Target;
@@ -108,19 +109,15 @@ impl Store {
     /// - [`Error::Storage`] after an I/O error, or if a record to copy is corrupt or lost.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<BackupReport> {
         let catalog = &self.shared.catalog;
-        let missing = |_, path: &Path| {
-            Some(format!(
-                "{}: records to back up are missing; if the disk was full, try again, or else run `kseg verify`",
-                path.display()
-            ))
-        };
+        let problem =
+            "records to back up are missing; if the disk was full, try again, or else run `kseg verify`";
         let copy = || {
             other_logs::check(&*catalog.backend, catalog.dir.path(), &|partition| {
                 catalog.has_partition(partition)
             })?;
 
             let mut source = Snapshot::new(&self.shared);
-            run(&mut source, catalog.reserve.outside.clone(), path.as_ref(), &mut |_, _| {}, missing)
+            run(&mut source, catalog.reserve.outside.clone(), path.as_ref(), &mut |_, _| {}, 1, problem)
         };
 
         let result = match copy() {
@@ -183,38 +180,29 @@ pub(crate) fn copy_directory(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<BackupReport> {
     let backend = source.shared_backend().clone();
-    run(&mut source, backend, path, progress, |attempt, path| {
-        (attempt == ATTEMPTS).then(|| {
-            format!(
-                "{}: records changed or were missing in each of {ATTEMPTS} attempts to back them up; call \
-                 Store::backup in the writing process, try again under less load, or run `kseg verify`",
-                path.display()
-            )
-        })
-    })
+    let problem = format!(
+        "records changed or were missing in each of {ATTEMPTS} attempts to back them up; call Store::backup in \
+         the writing process, try again under less load, or run `kseg verify`"
+    );
+    run(&mut source, backend, path, progress, ATTEMPTS, &problem)
 }
 
-/// Backs up `source`. After a change, `give_up` gets the attempt and the path, and may return an error message.
+/// Backs up `source`. Fails with `problem` if it changes during each of the `attempts`.
 fn run(
     source: &mut dyn Source,
     backend: Arc<dyn Backend>,
     path: &Path,
     progress: &mut dyn FnMut(u64, u64),
-    give_up: impl Fn(u32, &Path) -> Option<String>,
+    attempts: u32,
+    problem: &str,
 ) -> Result<BackupReport> {
     let target = Target::lock(backend, path, source)?;
     let mut copier = Copier::new(&target, progress);
-    let mut attempt = 1;
     let result = as_background(|| {
-        loop {
-            match source.cut().and_then(|cut| copier.copy(source, &cut).map(|()| cut)) {
-                Ok(cut) => break copier.finish(source, &cut),
-                Err(Failure::Changed(path)) => match give_up(attempt, &path) {
-                    Some(message) => break Err(Error::storage(message)),
-                    None => attempt += 1,
-                },
-                Err(Failure::Fatal(error)) => break Err(error),
-            }
+        match repeat(attempts, || source.cut().and_then(|cut| copier.copy(source, &cut).map(|()| cut))) {
+            Ok(cut) => copier.finish(source, &cut),
+            Err(Failure::Changed(path)) => Err(Error::storage(format!("{}: {problem}", path.display()))),
+            Err(Failure::Fatal(error)) => Err(error),
         }
     });
 

@@ -441,7 +441,7 @@ fn check_count(root: &Path, partition: &TopicPartition, count: i32) -> Result<()
 }
 
 /// Calls `step` up to `tries` times, while it fails because the source has changed.
-fn repeat<T>(tries: u32, mut step: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
+pub(super) fn repeat<T>(tries: u32, mut step: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
     for _ in 1..tries {
         match step() {
             Err(Failure::Changed(_)) => {}
