@@ -629,6 +629,21 @@ fn rejected_appends_are_counted() {
     assert_eq!(append(batch_at(7, 1, 1, 200)).invalid_offset_or_sequence_records, 1);
 }
 
+#[test]
+fn a_buffered_batch_that_a_new_limit_rejects_is_counted() {
+    let bench = Bench::new(&[]);
+    let dir = manager(&bench, 1);
+    let log = dir.get_or_create(&p(0)).expect("a log");
+    let mut writer = kseg_log::BatchWriter::new(log.clone(), kseg_log::WriterOptions::default());
+    writer.append(None, None, Some(&[7; 600]), &[]).expect("a buffered record");
+
+    let config = kseg_log::LogConfig { max_message_bytes: 500, ..kseg_log::LogConfig::clone(&log.config()) };
+    log.update_config(config).expect("a limit");
+
+    assert!(matches!(writer.flush(), Err(kseg_log::Error::RecordTooLarge { .. })));
+    assert_eq!(dir.metrics().expect("metrics").counts.bytes_rejected, 670);
+}
+
 /// The bytes of a log, batch by batch, from its start.
 fn content(log: &Log) -> Vec<u8> {
     let mut all = Vec::new();

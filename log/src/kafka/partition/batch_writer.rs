@@ -643,10 +643,10 @@ impl BatchWriter {
             let batch = BytesMut::from(&self.buffer[..size]);
             let request = TransactionRequest::default();
             let leader_epoch = leader_epoch.unwrap_or_else(|| self.log.epoch_or_first());
-            let appended = self.log.leader_append(batch, leader_epoch, Origin::Client, request, durable);
-            self.log.inner.meter(size, &appended);
-            appended
+            self.log.leader_append(batch, leader_epoch, Origin::Client, request, durable)
         };
+        self.log.inner.meter(size, &appended);
+
         let appended = appended?;
         self.last = Some(appended.info);
         Ok(Some(appended))
