@@ -114,6 +114,7 @@ impl PendingFile {
         while let Some(chunk) = Chunk::take(&mut damaged) {
             let key = (chunk.topic_id, chunk.partition);
             if let Some(offset) = chunk.deleted_before() {
+                self.add(&chunk);
                 chunks.extend(Chunk::deletion(key, offset));
             }
             for batch in Batches::new(&chunk.batches).map_while(Result::ok) {
@@ -143,5 +144,25 @@ impl PendingFile {
     /// Returns the records in the file that the partition in `folder` lacks.
     pub fn missing(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<Missing>, IoError> {
         Missing::find(backend, active_segment(backend, folder)?.as_ref(), &self.coverage)
+    }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+    use crate::files::chunk::ChunkKind;
+
+    #[test]
+    fn a_deletion_after_a_damaged_batch_applies() {
+        let key = (kseg_format::Uuid::ZERO, 0);
+        let header = Chunk::header(key, &(Offset::ZERO..Offset::new(9)), 70, ChunkKind::Exact);
+        let file = [&header[..], &[0; 70], &Chunk::deletion(key, Offset::new(5))].concat();
+        let disk = kseg_io_backends::MemoryBackend::new();
+        disk.names().write(&Path::new("/").join(PENDING), &file, false).unwrap();
+
+        let pending = PendingFile::read(&disk, Path::new("/")).unwrap().unwrap();
+
+        assert!(pending.salvaged.is_some());
+        assert_eq!(pending.coverage.deleted_before(), Some(Offset::new(5)));
     }
 }
