@@ -168,8 +168,7 @@ impl Message {
     }
 
     /// Encodes the message as a record value.
-    #[doc(hidden)]
-    pub fn encode_value(&self) -> Vec<u8> {
+    fn encode_value(&self) -> Vec<u8> {
         let mut writer = Writer::default();
         match self {
             Message::LeaderChange(message) => writer.leader_change(message),

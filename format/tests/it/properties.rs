@@ -200,7 +200,9 @@ proptest! {
     #[test]
     fn control_values_of_arbitrary_bytes_cause_no_panic(bytes in vec(any::<u8>(), 0..60), kind in 0i16..8) {
         if let Ok(message) = kraft::Message::parse(ControlType::from_raw(kind), &bytes) {
-            let again = message.encode_value();
+            let mut batch = BytesMut::new();
+            message.encode_batch(Offset::ZERO, Timestamp::new(0), None, &mut batch).unwrap();
+            let again = records(&batch).unwrap().remove(0).value.unwrap();
             prop_assert_eq!(kraft::Message::parse(message.kind(), &again), Ok(message));
         }
     }

@@ -219,7 +219,7 @@ pub(crate) struct Inner {
     /// Closed without a write, as if the process had died.
     pub(crate) abandoned: AtomicBool,
     /// Whether starting a transaction requires a verification guard.
-    pub(crate) verify_transactions: AtomicBool,
+    pub(crate) verify_transactions: bool,
     /// The version of `epochs` that their file is known to have. Held during a write.
     pub(crate) epoch_file: Mutex<epochs::EpochFile>,
     /// Whether that file lacks an epoch that has batches. Set with Release before they are appended, and cleared under the lock of `epochs`.

@@ -257,7 +257,10 @@ impl Opened {
                 let config = BrokerConfig { topic_defaults: bench.config.clone(), ..BrokerConfig::default() };
                 LogDir::open_unreplicated(
                     &root,
-                    LogDirOptions::new(bench.backend.clone()).for_broker(&config),
+                    LogDirOptions {
+                        verify_transactions: false,
+                        ..LogDirOptions::new(bench.backend.clone()).for_broker(&config)
+                    },
                 )
                 .unwrap()
             }
@@ -782,7 +785,6 @@ fn a_deletion_of_waiting_records_gives_them_the_earlier_space() {
 #[test]
 fn a_full_disk_does_not_commit_a_journalled_transaction() {
     let disk = disk_with_journalled_records(9, |log| {
-        log.verify_transactions(false);
         Draft::new(1).of(5, 0, 0).transactional().lead(log).unwrap();
     });
 

@@ -148,11 +148,10 @@ fn marker_of_an_empty_transaction_clears_its_guard() {
 }
 
 #[test]
-fn verification_can_be_disabled_while_in_progress() {
+fn a_log_without_verification_issues_guards_and_requires_none() {
     for (sequence, accepted) in [(3, true), (7, false)] {
-        let log = open(&Bench::new(&[]), true);
+        let log = open(&Bench::new(&[]), false);
         let guard = begin(&log, 0, 3, V1);
-        log.verify_transactions(false);
         let result = append(&log, &Draft::new(1).of(P, 0, sequence).transactional(), Origin::Client, None);
         if accepted {
             result.expect("no guard is required");
@@ -167,9 +166,8 @@ fn verification_can_be_disabled_while_in_progress() {
 }
 
 #[test]
-fn enabling_verification_applies_to_the_next_batch() {
-    let log = open(&Bench::new(&[]), false);
-    log.verify_transactions(true);
+fn a_rejected_batch_leaves_no_guard_and_no_transaction() {
+    let log = open(&Bench::new(&[]), true);
     let first = Draft::new(1).of(P, 0, 0).transactional();
     assert_eq!(kafka_name(append(&log, &first, Origin::Client, None)), "InvalidTxnStateException");
     assert_eq!((open_transaction(&log), stored_guard(&log)), (None, None));

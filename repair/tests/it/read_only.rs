@@ -10,7 +10,6 @@ use bytes::Bytes;
 use kseg_format::{Batches, LeaderEpoch, Offset, Origin, Timestamp, testing};
 use kseg_io_backends::{Call, Loss, Moment, Watched};
 use kseg_log::cleanup::{Finished, SealedSegment};
-use kseg_log::internal::inspect::{BufferedFile, Scanner};
 use kseg_log::read::{ReadError, ReadEvent, ReadWarning};
 use kseg_log::{Error, Isolation, Log, LogReader, OpenOptions};
 use kseg_repair::{Repair, Verifier};
@@ -513,12 +512,6 @@ fn the_reader_verify_and_repair_resume_at_the_same_batch() -> Outcome {
         bytes[2 * size..][range].fill(byte);
         overwrite(&bench, &name(0, "log"), &bytes);
         let position = Some((resumed * size) as u64);
-
-        let mut scanner = Scanner::new(BufferedFile::open(&*bench.backend, &path)?);
-        while let Some(header) = scanner.checked(scanner.position)? {
-            scanner.advance(&header);
-        }
-        assert_eq!(scanner.next_valid_batch()?, position, "{case}");
 
         let report = Verifier::new(&*bench.backend).file(&path)?;
         let damage = report.findings.iter().filter(|finding| finding.path == path);

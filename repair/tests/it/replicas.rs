@@ -58,7 +58,10 @@ impl Node {
         Node::in_dir(
             LogDir::open_unreplicated(
                 Path::new(ROOT),
-                LogDirOptions::new(backend).for_broker(&BrokerConfig::default()),
+                LogDirOptions {
+                    verify_transactions: false,
+                    ..LogDirOptions::new(backend).for_broker(&BrokerConfig::default())
+                },
             )
             .unwrap(),
         )
@@ -70,7 +73,6 @@ impl Node {
             dir.create_topic("t", 1, [("segment.index.bytes", "1024"), ("file.delete.delay.ms", "0")])?;
         }
         let log = dir.get_or_create(&partition(), None)?;
-        log.verify_transactions(false);
         Ok(Node { dir, log })
     }
 

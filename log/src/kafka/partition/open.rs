@@ -626,7 +626,7 @@ impl Inner {
             truncations: RwLock::new(Default::default()),
             closed: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
-            verify_transactions: AtomicBool::new(options.verify_transactions),
+            verify_transactions: options.verify_transactions,
             epoch_file: Mutex::new(EpochFile::Unknown),
             abort_check: Default::default(),
             unsynced_rolls: Default::default(),

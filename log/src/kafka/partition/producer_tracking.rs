@@ -24,7 +24,6 @@ use crate::kafka::producer::{
     VerificationGuard,
 };
 use crate::runtime::random::random;
-use crate::sync::Ordering;
 
 /// Kafka's defaults for `producer.id.expiration.ms`, `producer.id.expiration.check.interval.ms` and
 /// `transaction.max.timeout.ms`.
@@ -125,7 +124,7 @@ impl Log {
     /// coordinator, then pass the guard when appending that batch. Returns `None` if the producer already has
     /// an open transaction in this epoch.
     ///
-    /// If [`verify_transactions`](Log::verify_transactions) is off, guards are still issued but appends do
+    /// If [`verify_transactions`](crate::OpenOptions::verify_transactions) is off, guards are still issued but appends do
     /// not check them.
     ///
     /// # Errors
@@ -151,13 +150,6 @@ impl Log {
     pub fn verification_guard(&self, producer: ProducerId) -> Option<VerificationGuard> {
         self.inner.writer.lock().producers.verification_guard(producer)
     }
-
-    /// Sets whether starting a transaction requires a guard from
-    /// [`start_verification`](Log::start_verification). Applies from the next append.
-    #[doc(hidden)]
-    pub fn verify_transactions(&self, on: bool) {
-        self.inner.verify_transactions.store(on, Ordering::Relaxed);
-    }
 }
 
 /// Removes a snapshot or index whose write or sync has failed. Recovery rebuilds a missing one, but would trust its cached pages.
@@ -180,7 +172,7 @@ impl Inner {
         let version = (origin != Origin::Replication).then_some(request.version);
         let mut update = ProducerUpdate::new(origin, version);
         // Relaxed: a change only needs to affect later appends.
-        if self.verify_transactions.load(Ordering::Relaxed) {
+        if self.verify_transactions {
             update = update.verified_by(request.guard);
         }
         let mut walk = Batches::new(batches);

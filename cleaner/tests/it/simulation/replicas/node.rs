@@ -163,7 +163,6 @@ impl Machine {
         let (dir, log) = opened.unwrap();
         self.fit_history(&log);
 
-        log.verify_transactions(false);
         let manager = Manager::new(ManagerOptions::default(), backend, Arc::new(SystemClock)).unwrap();
         dir.set_compaction(Some(manager.clone()));
 
@@ -209,7 +208,10 @@ impl Machine {
         if !self.setup.is_replicated {
             let dir = LogDir::open_unreplicated(
                 Path::new(ROOT),
-                LogDirOptions::new(backend).for_broker(&BrokerConfig::default()),
+                LogDirOptions {
+                    verify_transactions: false,
+                    ..LogDirOptions::new(backend).for_broker(&BrokerConfig::default())
+                },
             )?;
             if dir.topic("t")?.is_none() {
                 dir.create_topic("t", 1, self.setup.pairs())?;

@@ -65,7 +65,7 @@ pub fn width(header: &BatchHeader) -> i64 {
 
 impl Scanner {
     /// Returns the position of the first real batch after the invalid one at the current position, without moving the scanner.
-    pub fn next_valid_batch(&mut self) -> Result<Option<u64>> {
+    fn next_valid_batch(&mut self) -> Result<Option<u64>> {
         self.file.set_scattered(false);
         let previous = match self.previous {
             Some(at) => self.checked(at)?.map(|header| header.next_offset()),
