@@ -14,6 +14,7 @@ pub(crate) mod offloaded;
 pub(crate) mod offset_checkpoint;
 pub(crate) mod parked;
 pub(crate) mod partition_metadata;
+pub(crate) mod rows;
 pub(crate) mod segment_names;
 #[allow(missing_docs, reason = "only `internal` exports it")]
 pub(crate) mod start_file;

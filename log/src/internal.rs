@@ -78,6 +78,7 @@ pub mod files {
     };
     pub use crate::files::offset_checkpoint::{CHECKPOINTS, OffsetCheckpoint};
     pub use crate::files::partition_metadata::read_topic_id;
+    pub use crate::files::rows::{Field, Rows};
     pub use crate::files::start_file::StartFile;
     pub use crate::files::state::LogState;
     pub use crate::files::unsynced_roll::UnsyncedRoll;

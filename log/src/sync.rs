@@ -9,6 +9,9 @@ pub(crate) use kseg_io_backends::internal::env::{
     unless_panics, yield_now,
 };
 
+/// A cache of a pure computation. That cannot block or be preempted, so a model gains nothing from seeing it.
+pub(crate) type PureCell<T> = std::sync::OnceLock<T>;
+
 /// Runs `work` on every item using up to `threads` threads, including the caller's. Uses fewer if spawning
 /// fails, or if `ulimit -n` leaves no room for their files.
 pub fn for_each<T: Sync>(threads: usize, items: &[T], work: impl Fn(&T) + Sync) {

@@ -6,7 +6,7 @@
 //! positions while half of the reserve remains. New ones fail with `DiskFull` once the files have 64 KiB, plus 256 bytes per partition.
 //!
 //! If the reserve runs low during `close`, the records are still durable,
-//! and the next `open` runs recovery. A restart does not use the last 16 files for its manifest or its shutdown marker, so repeated restarts
+//! and the next `open` runs recovery. A restart does not use the last 16 files for its manifest or its journal, so repeated restarts
 //! leave enough for a deletion.
 //!
 //! `delete_before` notes the deletion in the journal if the records are only there, also after a restart.

@@ -3,7 +3,7 @@
 mod compaction;
 pub(crate) mod deletion;
 pub(crate) mod maintenance;
-mod overdue;
+pub(crate) mod overdue;
 pub(crate) mod oversized;
 mod positions;
 mod repair;

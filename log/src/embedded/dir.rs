@@ -8,6 +8,7 @@ pub(super) mod manifest;
 pub(crate) mod new_topics;
 pub(crate) mod offline_replay;
 pub(super) mod open;
+mod overview;
 pub(crate) mod repairer;
 pub(crate) mod replay;
 pub(super) mod resume;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use kseg_format::TopicPartition;
 
 use crate::embedded::journal::SharedJournal;
+use crate::files::manifest::{Overview, Upkeep};
 use crate::sync::Mutex;
 
 /// The store's state of a data directory.
@@ -51,6 +53,10 @@ pub(crate) struct DirStore {
     modified: [u64; 2],
     /// Whether the manifest stands for the folders of partitions until they are opened.
     pub(super) trusts_folders: bool,
+    /// The overview of the last close, if it applied at the open.
+    pub(super) overview: Option<Overview>,
+    /// The store's part of the next overview.
+    pub(super) upkeep: Mutex<Option<Upkeep>>,
     /// Disabled unless the options give it a size.
     pub(crate) journal: Arc<SharedJournal>,
     /// The limit on the work of a recovery, or else 0. Held while the points are saved.

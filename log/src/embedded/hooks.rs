@@ -176,7 +176,9 @@ pub(crate) use super::dir::resume::count_recovered as after_loading_all;
 
 /// Fails if a store has lost the entry of a topic, or entries of its journal unless `repair` accepts that.
 pub(crate) fn check_dir(dir: &DirInner, repair: Option<ReplayRepair<'_>>) -> Result<()> {
-    dir.check_topics()?;
+    if !has_plain_topics(dir) {
+        dir.check_topics()?;
+    }
     if repair.is_some() { Ok(()) } else { dir.check_journal() }
 }
 
@@ -207,6 +209,16 @@ pub(crate) fn is_store(dir: &DirInner) -> bool {
 /// Returns whether the partitions are known without a listing.
 pub(crate) fn knows_folders(dir: &DirInner) -> bool {
     dir.store.trusts_folders
+}
+
+/// Returns whether the last close has checked all topics, and the open has found them unchanged.
+pub(crate) fn has_plain_topics(dir: &DirInner) -> bool {
+    dir.store.overview.is_some()
+}
+
+/// Returns the partitions of such topics, unless this run has done more than append.
+pub(crate) fn plain_partitions(dir: &DirInner) -> Option<Vec<TopicPartition>> {
+    dir.overview().map(|_| dir.shared.store.manifest.read(|manifest| manifest.partitions.all_keys()))
 }
 
 /// Returns whether a partition of `topic` must exist.

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use kseg_format::TopicPartition;
 use kseg_io_backends::Backend;
 
-pub use self::dir::StoreDir;
+pub use self::dir::{Contents, StoreDir};
 pub use self::log::StoreLog;
 pub use crate::embedded::commit::to_segment::Until;
 pub use crate::embedded::commit::{Abort, Buffered, Commit, Deletions, Outcome, SHARED_BYTES_MAX};
@@ -35,6 +35,7 @@ use crate::error::Result;
 pub use crate::error::class::{ErrorClass, is_permission_denied};
 pub use crate::files::config::saved::read_config_file;
 pub use crate::files::config::topics_file::LOST_SETTINGS;
+pub use crate::files::manifest::Upkeep;
 pub use crate::inspect::record_reader::files::FileSource;
 pub use crate::kafka::dir::move_folder::move_entry;
 use crate::kafka::dir::{LogDir, LogDirOptions};

@@ -75,6 +75,7 @@ pub(crate) use self::visit::record_visit;
 pub use self::writer::ManifestWriter;
 use crate::files::config::topic_lines::TopicLines;
 use crate::files::config::topics_file::{Topic, Topics};
+use crate::files::rows::Rows;
 use crate::runtime::random::random;
 
 /// The number of deleted topics whose ids are kept.
@@ -92,7 +93,7 @@ pub(crate) const ALL_SEGMENTS: Range<Offset> = Offset::ZERO..Offset::new(i64::MA
 type Accepted = BTreeMap<TopicPartition, Vec<Range<Offset>>>;
 
 /// The encoded resume point of each partition that has one, by its topic id and its index.
-pub(crate) type ResumeRows = BTreeMap<(Uuid, i32), Bytes>;
+pub(crate) type ResumeRows = Rows<(Uuid, i32), Bytes>;
 
 /// A writer that does not maintain the manifest, and may have changed the files since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,6 +111,30 @@ pub struct Close {
     pub(crate) broker_epoch: Option<i64>,
     /// The [time](modified_ns) of `kseg-topics.json`, which a copy changes. A backup has none.
     pub(crate) topics_modified: Option<u64>,
+    pub(crate) overview: Option<Overview>,
+}
+
+/// The facts about all topics of a closed store that its next open would otherwise get by parsing every row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Overview {
+    pub(crate) checksum: u64,
+    pub(crate) upkeep: Upkeep,
+}
+
+impl Overview {
+    /// Combines the checksum of `kseg-topics.json` with the names of the partitions' `folders`, in any order.
+    pub(crate) fn checksum_of<'n>(topics_file: u32, folders: impl Iterator<Item = &'n [u8]>) -> u64 {
+        folders.map(crc32c::crc32c).chain([topics_file]).map(u64::from).sum()
+    }
+}
+
+/// The maintenance that the topics of a store need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Upkeep {
+    /// The number of partitions that add to the reserve.
+    pub partitions_with_spares: u32,
+    /// The shortest time between two checks of a topic's limits, if any topic has limits.
+    pub period_ms: Option<i64>,
 }
 
 /// Returns the modification time of a file in nanoseconds since 1970, or 0 if there is no such file.
@@ -123,11 +148,11 @@ pub(crate) fn modified_ns(file: Option<Stat>) -> u64 {
 pub struct Manifest {
     /// Whether the directory is a store. Other directories keep only their resume points here.
     pub is_store: bool,
-    pub topics: BTreeMap<String, TopicClaim>,
+    pub topics: Rows<String, TopicClaim>,
     /// The checksum of `kseg-topics.json`, while it lacks changes that only `kseg-topics.changes` has.
     pub(crate) outdated_topics: Option<u32>,
     pub(crate) topic_lines: TopicLines,
-    pub partitions: BTreeMap<TopicPartition, PartitionClaim>,
+    pub partitions: Rows<TopicPartition, PartitionClaim>,
     /// The partitions that failed to open, with the end of the journalled records that wait for them, or 0. Their claims
     /// outlast other writers.
     pub(crate) unresolved: BTreeMap<TopicPartition, Offset>,
@@ -159,6 +184,14 @@ pub enum TopicClaim {
 }
 
 impl TopicClaim {
+    /// Returns the entry, if it is known.
+    pub(crate) fn exact(&self) -> Option<&Topic> {
+        match self {
+            TopicClaim::Exact(topic) => Some(topic),
+            TopicClaim::Unknown(_) => None,
+        }
+    }
+
     pub fn id(&self) -> Uuid {
         match self {
             TopicClaim::Exact(topic) => topic.id,
@@ -203,6 +236,8 @@ pub struct SegmentClaim {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     MarkStore,
+    /// Sets the claims about all topics and partitions.
+    Claims(Rows<String, TopicClaim>, Rows<TopicPartition, PartitionClaim>),
     Topic(String, TopicClaim),
     /// Removes a topic with its partitions, and remembers its id.
     DeleteTopic(String),
@@ -232,6 +267,10 @@ impl Manifest {
     fn apply(&mut self, change: Change) -> bool {
         match change {
             Change::MarkStore => set(&mut self.is_store, true),
+            Change::Claims(topics, partitions) => {
+                (self.topics, self.partitions) = (topics, partitions);
+                true
+            }
             Change::Topic(name, claim) => self.topics.insert(name, claim.clone()) != Some(claim),
             Change::DeleteTopic(name) => self.delete_topic(&name),
             Change::OutdatedTopics(checksum) => set(&mut self.outdated_topics, checksum),
@@ -301,8 +340,7 @@ impl Manifest {
 
     /// Returns the topic id that the folder of a claimed partition must have.
     pub(crate) fn claimed_id(&self, partition: &TopicPartition) -> Option<Uuid> {
-        let is_exact = matches!(self.topics.get(&partition.topic)?, TopicClaim::Exact(_));
-        self.id_of_open(partition).filter(|_| is_exact)
+        self.topics.get(&partition.topic)?.exact().and(self.id_of_open(partition))
     }
 
     /// Returns the topic id of a partition whose log is open. A running or failed change of settings does not affect it.
@@ -443,6 +481,7 @@ impl Manifest {
             Change::Journal(self.journal),
             Change::Journalled(self.journalled.clone()),
             Change::Deleted(self.deletions, self.deleted.iter().copied().collect()),
+            Change::Claims(self.topics.clone(), self.partitions.clone()),
             Change::ResumePoints(self.resume_points.clone()),
             Change::Identity(self.identity),
             Change::Visitor(self.visitor),
@@ -456,12 +495,6 @@ impl Manifest {
         }
         if !self.topic_lines.text.is_empty() {
             changes.push(Change::TopicLines(self.topic_lines.clone()));
-        }
-        for (name, claim) in &self.topics {
-            changes.push(Change::Topic(name.clone(), claim.clone()));
-        }
-        for (partition, claim) in &self.partitions {
-            changes.push(Change::Partition(partition.clone(), claim.clone()));
         }
         for (partition, end) in &self.unresolved {
             changes.push(Change::Unresolved(partition.clone(), *end));
@@ -529,8 +562,8 @@ impl Manifest {
     fn has_only_losses(&self) -> bool {
         let has_claims = self.journal.is_some()
             || !self.resume_points.is_empty()
-            || self.topics.values().any(|claim| matches!(claim, TopicClaim::Exact(_)))
-            || self.partitions.keys().any(|partition| !self.unresolved.contains_key(partition));
+            || self.topics.iter().any(|(_, claim)| matches!(claim, TopicClaim::Exact(_)))
+            || self.partitions.iter().any(|(partition, _)| !self.unresolved.contains_key(partition));
         let has_losses = !self.unresolved.is_empty() || !self.accepted.is_empty();
         has_losses && !has_claims
     }

@@ -13,6 +13,7 @@ use crate::tasks::worker::Lane;
 use crate::topics::catalog::Catalog;
 use crate::topics::positions::{self, Overflow, Positions};
 use crate::upkeep::maintenance::Maintenance;
+use crate::upkeep::overdue;
 use crate::{Error, ErrorKind, Result, Topic, TopicConfig};
 
 /// A directory of topics, open for reading and writing.
@@ -190,7 +191,7 @@ impl Shared {
             archive.stop();
         }
 
-        let closed = [self.positions.close(&self.catalog), self.catalog.close()];
+        let closed = [self.positions.close(&self.catalog), self.catalog.close(overdue::upkeep)];
         Error::combine(closed.into_iter().filter_map(Result::err).collect())
     }
 }

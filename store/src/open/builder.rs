@@ -383,7 +383,8 @@ impl StoreBuilder {
         let is_undisturbed = shared.catalog.dir.trusts_folders();
         let has = |name: &str| entries.iter().any(|entry| entry.name == name);
 
-        shared.catalog.reserve.start(shared.catalog.partitions_with_spares());
+        let stored = shared.catalog.dir.upkeep().map(|upkeep| upkeep.partitions_with_spares as usize);
+        shared.catalog.reserve.start(stored.unwrap_or_else(|| shared.catalog.partitions_with_spares()));
         shared.positions.try_restore(&shared.catalog);
         shared.positions.drain_if_space(&shared.catalog)?;
         let source = backup::OpenStore::new(&shared);

@@ -9,7 +9,7 @@ use kseg_format::Uuid;
 use kseg_io_backends::Entry;
 use kseg_log::TopicPartition;
 use kseg_log::directory::{LoadOptions, Topic as TopicEntry};
-use kseg_log::internal::store::{ErrorClass, ensure_all_durable, is_permission_denied};
+use kseg_log::internal::store::{Contents, ErrorClass, ensure_all_durable, is_permission_denied};
 
 use crate::handles::store::Shared;
 use crate::open::{losses, positions};
@@ -36,7 +36,9 @@ pub(crate) fn recover(
     }
     store.catalog.resume_deletions(entries)?;
     // An archive uploads all topics at once.
-    let (present, survey, mut untouched) = dir.contents_at_open(store.catalog.archive.is_none())?;
+    let Contents { unparsed, survey, present, claimed, mut untouched } =
+        dir.contents_at_open(store.catalog.archive.is_none(), Dormant::new)?;
+    store.catalog.topics.lock().dormant = unparsed;
     let topics = survey.failed.into_iter().next().map_or(Ok(survey.topics), |(_, error)| Err(error));
     if repairs_losses && present.len() <= REPAIRED_AT_ONCE_MAX {
         untouched.clear();
@@ -46,11 +48,7 @@ pub(crate) fn recover(
     for (name, entry) in topics.iter().flatten().filter(|(name, _)| *name != TOPIC) {
         let logs =
             (0..entry.partitions).map(|index| untouched.get(&TopicPartition::new(name, index)).copied());
-        dormant.extend(logs.collect::<Option<_>>().map(|logs| {
-            let is_compacted =
-                entry.config.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
-            (name.clone(), Dormant { id: entry.id, logs, is_compacted, failed_in_recovery: false })
-        }));
+        dormant.extend(logs.collect::<Option<_>>().map(|logs| (name.clone(), Dormant::new(entry, logs))));
     }
     dormant.retain(|name, topic| {
         topic.id != Uuid::ZERO && !dir.is_broker_topic(name) && !store.catalog.is_deleted(name)
@@ -67,7 +65,7 @@ pub(crate) fn recover(
     });
     let present: BTreeSet<_> = present.into_iter().collect();
     let mut needed = present.clone();
-    needed.extend(dir.claimed_logs().into_iter().map(|(partition, _)| partition));
+    needed.extend(claimed);
     needed.retain(|one| !dormant.contains_key(&one.topic) && !untouched.contains_key(one));
     let needed = Vec::from_iter(needed);
     let options = LoadOptions { threads: LOAD_THREADS, ..LoadOptions::default() };
@@ -130,6 +128,8 @@ pub(crate) fn recover(
             store.catalog.add_dormant(name.clone(), topic);
             continue;
         }
+        let own = untouched.range(TopicPartition::new(name, 0)..=TopicPartition::new(name, i32::MAX));
+        let untouched = own.map(|(partition, log)| (partition.partition, *log)).collect();
         let topic = match store.catalog.load(name, entry, &untouched) {
             // Only the other topics can free the space that its missing partitions need.
             Err(error) if error.is_disk_full() && name != TOPIC => {

@@ -14,9 +14,9 @@ use kseg_format::Uuid;
 use kseg_io_backends::Entry;
 use kseg_io_backends::internal::{as_background, filling_new_dirs};
 use kseg_log::directory::{LoadOptions, Topic as TopicEntry};
+use kseg_log::internal::files::Rows;
 use kseg_log::internal::own_files::deletion_marker;
-use kseg_log::internal::store::ClosedLog;
-use kseg_log::internal::store::StoreDir;
+use kseg_log::internal::store::{StoreDir, Upkeep};
 use kseg_log::runtime::Scheduler;
 use kseg_log::{Log, LogConfig, TopicPartition};
 
@@ -73,7 +73,7 @@ pub(crate) struct Catalog {
 #[derive(Clone, Default)]
 pub(crate) struct Topics {
     pub(crate) open: BTreeMap<String, Arc<TopicState>>,
-    pub(crate) dormant: BTreeMap<String, Dormant>,
+    pub(crate) dormant: Rows<String, Dormant>,
     /// The last error of each dormant topic that could not be opened.
     pub(crate) failed: BTreeMap<String, String>,
     /// The topics whose repair has failed for lack of space, with the free bytes at that time.
@@ -87,6 +87,8 @@ pub(crate) struct TopicState {
     pub(crate) id: Uuid,
     /// The partitions by index. The first one is open. A topic that was not created by a store may have gaps.
     pub(crate) slots: BTreeMap<u32, PartitionSlot>,
+    /// Whether the topic [was tiny](Self::is_tiny) when it was opened.
+    pub(crate) was_tiny: bool,
     pub(crate) partitioner: Partitioner,
     pub(crate) settings: Mutex<Settings>,
     /// Whether a change of the settings has failed, so that the files or the queues may have other ones.
@@ -95,7 +97,18 @@ pub(crate) struct TopicState {
     pub(super) is_ended: Mutex<bool>,
 }
 
+/// Returns whether a topic with these `slots` is [tiny](TINY_BYTES).
+fn is_tiny(slots: &BTreeMap<u32, PartitionSlot>) -> bool {
+    let first = slots.values().next().and_then(PartitionSlot::queue).map(|queue| queue.log());
+    slots.len() == 1
+        && first.is_some_and(|log| log.size() + log.tail_size() < TINY_BYTES && log.segment_count() <= 1)
+}
+
 impl TopicState {
+    pub(crate) fn is_tiny(&self) -> bool {
+        is_tiny(&self.slots)
+    }
+
     fn apply_settings(&self) -> Result<()> {
         self.queues().try_for_each(|queue| self.apply_settings_to(queue))?;
         // Records that were acknowledged under a weaker setting are already visible.
@@ -204,7 +217,7 @@ impl Catalog {
         let topics = self.topics.lock();
         let intact = topics.dormant.get(name).filter(|topic| !topic.failed_in_recovery);
         let later_logs = intact.into_iter().flat_map(|topic| (0..).zip(&topic.logs).skip(1));
-        let untouched = later_logs.map(|(index, log)| (TopicPartition::new(name, index), *log)).collect();
+        let untouched = later_logs.map(|(index, log)| (index, *log)).collect();
         drop(topics);
 
         self.load(name, entry, &untouched)
@@ -212,13 +225,17 @@ impl Catalog {
 
     fn open_topic(&self, name: &str, entry: &TopicEntry, untouched: &Untouched) -> Result<Arc<TopicState>> {
         // Only a topic created in this directory is known to own all of its partitions.
-        let partitions: Box<dyn Iterator<Item = _>> =
-            if !TopicConfig::owns_all_partitions(entry) || self.dir.is_broker_topic(name) {
-                Box::new(self.dir.partitions()?.into_iter().filter(|partition| partition.topic == name))
-            } else {
-                Box::new((0..entry.partitions).map(|index| TopicPartition::new(name, index)))
-            };
-        let was_dormant = self.topics.lock().dormant.contains_key(name);
+        let indexes: Box<dyn Iterator<Item = _>> = if !TopicConfig::owns_all_partitions(entry)
+            || self.dir.is_broker_topic(name)
+        {
+            let partitions = self.dir.partitions()?.into_iter();
+            Box::new(
+                partitions.filter(|partition| partition.topic == name).map(|partition| partition.partition),
+            )
+        } else {
+            Box::new(0..entry.partitions)
+        };
+        let was_dormant = self.topics.lock().dormant.get(name).is_some();
         let is_plausible = (2..=TopicConfig::MAX_PARTITIONS).contains(&entry.partitions.unsigned_abs());
         if was_dormant && untouched.is_empty() && is_plausible {
             let all: Vec<_> = (0..entry.partitions).map(|index| TopicPartition::new(name, index)).collect();
@@ -227,17 +244,17 @@ impl Catalog {
                 .load_partitions(&all, LoadOptions { threads: LOAD_THREADS, ..LoadOptions::default() })?;
         }
 
-        let mut slots = BTreeMap::new();
-        for partition in partitions {
-            let slot = match untouched.get(&partition) {
-                Some(closed) => PartitionSlot::unopened(*closed),
-                None if was_dormant => {
-                    PartitionSlot::opened(self.new_queue(self.get_dormant(&partition)?, entry.id)?)
-                }
-                None => PartitionSlot::opened(self.new_queue(self.dir.get_or_create(&partition)?, entry.id)?),
+        let slot = |index: i32| {
+            let partition = || TopicPartition::new(name, index);
+            let log = match untouched.get(&index) {
+                Some(closed) => return Ok(PartitionSlot::unopened(*closed)),
+                None if was_dormant => self.get_dormant(&partition())?,
+                None => self.dir.get_or_create(&partition())?,
             };
-            slots.insert(partition.partition.unsigned_abs(), slot);
-        }
+            self.new_queue(log, entry.id).map(PartitionSlot::opened)
+        };
+        let slots = indexes.map(|index| Ok((index.unsigned_abs(), slot(index)?)));
+        let slots = slots.collect::<Result<BTreeMap<_, _>>>()?;
 
         let end =
             |slot: &PartitionSlot| slot.queue().map_or(slot.closed.end, |queue| queue.log().appended_end());
@@ -245,6 +262,7 @@ impl Catalog {
         let topic = Arc::new(TopicState {
             name: name.to_owned(),
             id: entry.id,
+            was_tiny: is_tiny(&slots),
             slots,
             partitioner: Partitioner::new(entry.partitions.unsigned_abs(), records),
             settings: Mutex::new(entry.config.clone()),
@@ -379,24 +397,15 @@ impl Catalog {
 
     /// Returns the number of partitions that have their own spares.
     pub(crate) fn partitions_with_spares(&self) -> usize {
-        let of_closed = |log: &ClosedLog| (log.size, log.segments as usize);
-        let of_slot = |slot: &PartitionSlot| match slot.queue().map(|queue| queue.log()) {
-            Some(log) => (log.size() + log.tail_size(), log.segment_count()),
-            None => of_closed(&slot.closed),
-        };
-
         let topics = self.topics.lock();
-        let open =
-            topics.open.values().map(|topic| (topic.slots.len(), topic.slots.values().next().map(of_slot)));
-        let dormant =
-            topics.dormant.values().map(|topic| (topic.logs.len(), topic.logs.first().map(of_closed)));
+        let open = topics.open.values().map(|topic| (topic.slots.len(), topic.is_tiny()));
+        let dormant = topics.dormant.values().map(|topic| {
+            (topic.logs.len(), matches!(topic.logs[..], [log] if log.size < TINY_BYTES && log.segments <= 1))
+        });
 
         let (mut tiny, mut others) = (0, 0);
-        for topic in open.chain(dormant) {
-            match topic {
-                (1, Some((..TINY_BYTES, ..=1))) => tiny += 1,
-                (partitions, _) => others += partitions,
-            }
+        for (partitions, is_tiny) in open.chain(dormant) {
+            if is_tiny { tiny += 1 } else { others += partitions }
         }
         others + TINY_TOPICS_MAX.min(tiny)
     }
@@ -560,7 +569,8 @@ impl Catalog {
         }
     }
 
-    pub(crate) fn close(&self) -> Result<()> {
+    /// Closes the directory, which stores the result of `upkeep` for the closed topics.
+    pub(crate) fn close(&self, upkeep: fn(&Catalog) -> Upkeep) -> Result<()> {
         // In a copy, a marker next to the claim to its topic looks left over. The caller of the deletion has had its error.
         drop(self.finish_deletions());
 
@@ -573,7 +583,7 @@ impl Catalog {
         // The records are durable now. If the rest does not fit on the disk, the next open runs recovery.
         let failure = |error: kseg_log::Error| self.unless_disk_full(Err(error.into())).err();
         // An offline directory shuts down without flushing and without an error.
-        match (self.dir.shutdown(), self.dir.offline()) {
+        match (self.dir.shutdown_with_upkeep(upkeep(self)), self.dir.offline()) {
             (Ok(report), Some(cause)) if report.failed.is_empty() => {
                 errors.push(kseg_log::Error::Offline { dir: self.dir.path().to_owned(), cause }.into());
             }

@@ -1,7 +1,8 @@
 //! Topics that have not changed since a clean shutdown. The catalog opens them when they are first used.
 //!
 //! A store with several partitions that was closed cleanly trusts its manifest, and checks a topic's files on first use. A visit to each
-//! folder would make every open pay for all topics. Only the first partition is opened with its topic; see [`slot`](super::slot).
+//! folder would make every open pay for all topics. Above eight partitions, their rows in the manifest are parsed only then too.
+//! Only the first partition is opened with its topic; see [`slot`](super::slot).
 //!
 //! `Topic::partitions`, `topic_async`, a change of settings, a backup, retention and compaction open all partitions of a topic.
 //!
@@ -13,19 +14,20 @@ use std::collections::BTreeMap;
 use kseg_format::Uuid;
 use kseg_log::TopicPartition;
 use kseg_log::diagnostics::LoadReport;
+use kseg_log::directory::Topic as TopicEntry;
 use kseg_log::internal::store::{ClosedLog, StoreLog};
 
-use crate::topics::catalog::{Catalog, Topics};
+use crate::topics::catalog::Catalog;
 use crate::{Error, ErrorKind, Result};
 
 /// The size of a store, in partitions, up to which an open that accepts losses opens all topics.
 pub(crate) const REPAIRED_AT_ONCE_MAX: usize = 64;
 
-/// The partitions that need not be opened yet, with their state at the last clean shutdown.
-pub(crate) type Untouched = BTreeMap<TopicPartition, ClosedLog>;
+/// The indexes of a topic's partitions that need not be opened yet, with their state at the last clean shutdown.
+pub(crate) type Untouched = BTreeMap<i32, ClosedLog>;
 
 /// A topic whose logs are not open.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct Dormant {
     pub(crate) id: Uuid,
     /// The partitions in index order.
@@ -33,6 +35,15 @@ pub(crate) struct Dormant {
     pub(crate) is_compacted: bool,
     /// Whether recovery has reported a lost or unwritable file or a full disk, so that only the caller tries to open the topic again.
     pub(crate) failed_in_recovery: bool,
+}
+
+impl Dormant {
+    /// Returns an intact topic with this `entry`.
+    pub(crate) fn new(entry: &TopicEntry, logs: Vec<ClosedLog>) -> Dormant {
+        let is_compacted =
+            entry.config.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
+        Dormant { id: entry.id, logs, is_compacted, failed_in_recovery: false }
+    }
 }
 
 /// Returns whether a failed open makes its partition unavailable. A lack of descriptors says nothing about the files.
@@ -112,19 +123,29 @@ impl Catalog {
         self.topics.lock().dormant.insert(name, topic);
     }
 
-    /// Returns the names of the topics with an unopened partition that `select` accepts.
+    /// Returns the names of the topics with unopened partitions that `select` accepts.
     ///
     /// `select` also gets the topic's name, and whether recovery has failed to open the topic.
-    pub(crate) fn with_unopened(&self, select: impl Fn(&str, &ClosedLog, bool) -> bool) -> Vec<String> {
-        let Topics { open, dormant, .. } = self.topics.lock().clone();
+    pub(crate) fn with_unopened(&self, select: impl Fn(&str, &[ClosedLog], bool) -> bool) -> Vec<String> {
+        let dormant = self.topics.lock().dormant.clone();
+        let dormant =
+            dormant.iter().filter(|(name, topic)| select(name, &topic.logs, topic.failed_in_recovery));
 
-        let dormant = dormant
-            .into_iter()
-            .filter(|(name, topic)| topic.logs.iter().any(|log| select(name, log, topic.failed_in_recovery)));
-        let open = open
-            .into_iter()
-            .filter(|(name, topic)| topic.unopened().any(|(_, slot)| select(name, &slot.closed, false)));
-        dormant.map(|(name, _)| name).chain(open.map(|(name, _)| name)).collect()
+        let mut names = Vec::from_iter(dormant.map(|(name, _)| name.clone()));
+        names.extend(self.partly_open(|name, logs| select(name, logs, false)));
+        names
+    }
+
+    /// Works like [`with_unopened`](Self::with_unopened) for the open topics.
+    pub(crate) fn partly_open(&self, select: impl Fn(&str, &[ClosedLog]) -> bool) -> Vec<String> {
+        let mut names = Vec::new();
+        for topic in self.topics() {
+            let logs = Vec::from_iter(topic.unopened().map(|(_, slot)| slot.closed));
+            if !logs.is_empty() && select(&topic.name, &logs) {
+                names.push(topic.name.clone());
+            }
+        }
+        names
     }
 
     /// Opens a log of a dormant topic. The store's recovery report is complete, so damage is a background error.
@@ -198,7 +219,7 @@ impl Catalog {
     /// Opens all partitions of a topic, if it exists.
     pub(crate) fn wake(&self, name: &str) -> Result<()> {
         let _closed = self.lock_open()?;
-        let is_dormant = self.topics.lock().dormant.contains_key(name);
+        let is_dormant = self.topics.lock().dormant.get(name).is_some();
         if is_dormant && let Some(entry) = self.dir.topic(name)? {
             self.load_dormant(name, &entry)?;
         }

@@ -229,7 +229,7 @@ impl Maintenance {
     /// Returns whether the appends to a topic that will be dormant after the next open may have left records to remove.
     fn leaves_work(&self) -> bool {
         let catalog = &self.catalog;
-        if !catalog.has_several_partitions() || catalog.archive.is_some() || catalog.dir.offline().is_some() {
+        if catalog.archive.is_some() || catalog.dir.offline().is_some() {
             return false;
         }
 
@@ -242,7 +242,10 @@ impl Maintenance {
         for topic in catalog.topics().iter().filter(|topic| topic.name != positions::TOPIC) {
             let changed = topic.slots.values().filter(|slot| slot.end_offset() != slot.closed.end);
             for log in changed.filter_map(|slot| Some(slot.queue()?.log())) {
-                if is_managed(&log.config(), false) && has_work(log).unwrap_or(true) {
+                if is_managed(&log.config(), false)
+                    && catalog.has_several_partitions()
+                    && has_work(log).unwrap_or(true)
+                {
                     return true;
                 }
             }
@@ -530,15 +533,21 @@ impl Maintenance {
     ///
     /// A shutdown opens only the dormant topics that are [overdue], so that its cost does not grow with the store.
     fn wake_managed(&self, work: Work) -> Vec<Error> {
-        let needs_work = |name: &str, log: &ClosedLog, failed_in_recovery: bool| {
+        let needs_work = |name: &str, logs: &[ClosedLog]| {
             let is_managed =
                 || self.catalog.dir.config_of(name).map_or(true, |config| is_managed(&config, false));
-            let is_included = !failed_in_recovery && (work == Work::All || self.catalog.get(name).is_some());
-            is_included && (log.has_deleted || (log.size > 0 && is_managed()))
+            logs.iter().any(|log| log.has_deleted) || (logs.iter().any(|log| log.size > 0) && is_managed())
         };
+        let names = match work {
+            Work::All => {
+                self.catalog.with_unopened(|name, logs, has_failed| !has_failed && needs_work(name, logs))
+            }
+            Work::Limits => self.catalog.partly_open(needs_work),
+        };
+
         let mut errors = Vec::new();
         let mut is_cut_short = work == Work::Limits;
-        for name in self.catalog.with_unopened(needs_work) {
+        for name in names {
             if work == Work::All && self.is_stopping.load(Ordering::Relaxed) {
                 is_cut_short = true;
                 break;

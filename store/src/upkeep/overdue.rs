@@ -5,8 +5,10 @@
 //! A period is a quarter of the topic's shortest time limit, and at most an hour.
 //!
 //! The time of the last inspection is the modification time of `kseg-store-id`, so a shutdown within the periods reads only that.
+//! The record of the close has the shortest period, so such a shutdown visits no topic.
 //! A wrong time causes an early inspection, or delays one by a period.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -17,13 +19,14 @@ use kseg_log::LogConfig;
 use kseg_log::internal::files::{OffsetCheckpoint, SegmentClaim};
 use kseg_log::internal::own_files::STORE_ID;
 use kseg_log::internal::repair::RepairDir;
-use kseg_log::internal::store::StoreLog;
+use kseg_log::internal::store::{StoreLog, Upkeep};
 use kseg_log::kseg_index::TimeIndex;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::runtime::{Clock, SystemClock};
 
 use super::oversized::excess_of;
 use crate::topics::catalog::Catalog;
+use crate::topics::positions;
 use crate::topics::retention::{SEGMENTS_PER_LIMIT, is_managed, retention_limits};
 use crate::{Error, Result};
 
@@ -33,15 +36,16 @@ const TIME_ENTRY_BYTES: usize = 12;
 
 /// Returns the dormant topics whose limits are due to be applied.
 pub(super) fn find(catalog: &Catalog) -> Vec<String> {
-    let mut topics = managed_topics(catalog);
-    if topics.is_empty() {
+    let now_ms = SystemClock.now_ms();
+    let inspected_ms = LazyCell::new(|| last_inspection_ms(catalog));
+    let has_ended =
+        |period_ms: i64| inspected_ms.is_none_or(|then_ms| now_ms / period_ms != then_ms / period_ms);
+    if catalog.dir.upkeep().is_some_and(|upkeep| !upkeep.period_ms.is_some_and(has_ended)) {
         return Vec::new();
     }
 
-    let now_ms = SystemClock.now_ms();
-    if let Some(inspected_ms) = last_inspection_ms(catalog) {
-        topics.retain(|(_, _, config)| now_ms / period_ms(config) != inspected_ms / period_ms(config));
-    }
+    let mut topics = managed_topics(catalog);
+    topics.retain(|(_, _, config)| has_ended(period_ms(config)));
     if topics.is_empty() {
         return Vec::new();
     }
@@ -80,6 +84,19 @@ fn managed_topics(catalog: &Catalog) -> Vec<(String, i32, LogConfig)> {
         }
     }
     topics
+}
+
+/// Returns the facts that spare the next run a visit to each topic. Call it when the store closes.
+pub(crate) fn upkeep(catalog: &Catalog) -> Upkeep {
+    let has_outgrown = catalog.topics().iter().any(|topic| topic.was_tiny && !topic.is_tiny());
+    if let Some(stored) = catalog.dir.upkeep().filter(|_| !has_outgrown) {
+        return stored;
+    }
+
+    let configs = catalog.names().into_iter().filter(|name| name != positions::TOPIC);
+    let configs = configs.filter_map(|name| catalog.dir.config_of(&name).ok());
+    let period_ms = configs.filter(|config| is_managed(config, false)).map(|config| period_ms(&config)).min();
+    Upkeep { partitions_with_spares: catalog.partitions_with_spares() as u32, period_ms }
 }
 
 fn period_ms(config: &LogConfig) -> i64 {

@@ -9,7 +9,7 @@ use kseg_log::{Log, OpenOptions};
 use kseg_store::{Record, Store, StoreBuilder, TopicConfig};
 
 use crate::cost::Cost;
-use crate::cost::Count::{Calls, Syncs};
+use crate::cost::Count::{Allocations, Calls, Syncs};
 
 /// The backend calls and the syncs of each step.
 type Counts = Vec<(&'static str, u64, u64)>;
@@ -85,6 +85,32 @@ fn the_calls_of_a_short_program_do_not_grow_with_the_partitions() {
 }
 
 #[test]
+fn a_short_program_reads_only_the_names_of_unused_topics() {
+    let allocations = |topics: u32| {
+        simulation::run(0, move || {
+            let disk = Arc::new(Metered::new(Arc::new(PowerLoss::new())));
+            let store = open(&disk);
+            for topic in 0..topics {
+                store.topic(&format!("t{topic}")).unwrap();
+            }
+            store.close().unwrap();
+
+            let run = || {
+                let store = Store::builder().custom_backend(disk.clone()).open("/data").unwrap();
+                append(&store, "t0", 0);
+                store.close().unwrap();
+            };
+            run();
+            Cost::measure(&disk, run).get(Allocations)
+        })
+    };
+
+    // The listing, both tables of the manifest and the cleaner each copy a name. Parsing a topic takes more than all of them.
+    let per_topic = (allocations(120) - allocations(20)) as f64 / 100.0;
+    assert!(per_topic < 8.0, "{per_topic}");
+}
+
+#[test]
 fn an_unused_topic_of_a_small_store_costs_no_sync() {
     let syncs = |topics| Vec::from_iter(count(topics, 1).into_iter().map(|(.., syncs)| syncs));
 
@@ -110,7 +136,7 @@ fn an_open_does_not_read_the_records_of_earlier_short_runs() {
 }
 
 #[test]
-fn a_short_run_of_a_log_takes_30_calls_of_the_backend() {
+fn a_short_run_of_a_log_takes_32_calls_of_the_backend() {
     simulation::run(0, || {
         let disk = Arc::new(Metered::new(Arc::new(PowerLoss::new())));
         let run = || {
@@ -120,9 +146,11 @@ fn a_short_run_of_a_log_takes_30_calls_of_the_backend() {
             log.close().unwrap();
         };
         run();
+        // A record with a later time also extends the time index.
+        simulation::advance(Duration::from_millis(10));
 
         let cost = Cost::measure(&disk, run);
-        assert_eq!((cost.get(Calls), cost.get(Syncs)), (30, 2));
+        assert_eq!((cost.get(Calls), cost.get(Syncs)), (32, 2), "{:?}", disk.tallies());
     });
 }
 

@@ -32,6 +32,7 @@ mod many_topics;
 mod mapped;
 mod needed_syncs;
 mod new_topics;
+mod overview;
 mod own_process;
 mod positions;
 mod power_loss;

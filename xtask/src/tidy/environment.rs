@@ -33,6 +33,7 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("io-backends/src/append/cache.rs", "real::Mutex", "not held across a step of a model"),
     ("io-backends/src/append/exclusive.rs", "static SLOTS", "not held across a step of a model"),
     ("log/src/kafka/producer/id_map.rs", "RandomState", "only the keys of a hash map, as by default"),
+    ("log/src/sync.rs", "std::sync::OnceLock", "not held across a step of a model"),
     ("segment/src/sync.rs", "std::sync::OnceLock", "not held across a step of a model"),
     ("segment/src/sync.rs", "std::sync::atomic", "the model of `kseg-index` covers an index's words"),
     ("segment/src/sync.rs", "std::thread::panicking", "it does not wait"),

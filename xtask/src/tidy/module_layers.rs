@@ -19,7 +19,7 @@ const ORDERS: &[(&str, &str)] = &[
         "guides, internal > api > everyday, manager, model, store_api > dir > record_reader, commit \
          > journal > partition > dir_shared > read_only > gap, rolling, chunk, state, parked > manifest, space_needs \
          > producer, leader_epoch, config > dir_lock, legacy, offset_checkpoint, offloaded, partition_metadata, segment_names, start_file, swap_list, unsynced_roll \
-         > checked_line, topic_name, own_files, file_limits > runtime > error > extensible, sync",
+         > checked_line, rows, topic_name, own_files, file_limits > runtime > error > extensible, sync",
     ),
     ("repair/src", "guides, internal > repair > verify > folder_stamps, sync"),
     (

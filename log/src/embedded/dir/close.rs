@@ -67,5 +67,6 @@ pub(crate) fn record_close(
     });
 
     manifest.record([Change::Identity(dir.store.identity)]);
-    dir.track_health(manifest.record_close(Close { is_journal_spent, broker_epoch, topics_modified }, mark))
+    let close = Close { is_journal_spent, broker_epoch, topics_modified, overview: dir.closing_overview() };
+    dir.track_health(manifest.record_close(close, mark))
 }

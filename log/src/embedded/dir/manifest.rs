@@ -17,7 +17,7 @@ use crate::embedded::journal::claim::After;
 use crate::error::{Error, Result};
 use crate::files::config::topic_lines::TopicLines;
 use crate::files::legacy;
-use crate::files::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
+use crate::files::manifest::{Change, Manifest, ManifestWriter, PartitionClaim, TopicClaim};
 use crate::files::parked;
 use crate::inspect::read_only::journal::PendingFile;
 use crate::inspect::read_only::losses::{self, Loss, LossKind, REMEDY};
@@ -104,15 +104,16 @@ impl DirInner {
     /// Records what another writer, or an interrupted call, may have changed.
     fn renew_claims(&self, config: &ConfigResolver) -> Result<()> {
         let manifest = &self.shared.store.manifest;
-        let mut names = Vec::new();
-        manifest.read(|manifest| {
-            let is_claimed = |name, topic| matches!(manifest.topics.get(name), Some(TopicClaim::Exact(own)) if own == topic);
+        let stale = |manifest: &Manifest| {
+            let is_claimed =
+                |name, topic| manifest.topics.get(name).and_then(TopicClaim::exact) == Some(topic);
             let unclaimed = config.topics.0.iter().filter(|&(name, topic)| !is_claimed(name, topic));
-            names.extend(unclaimed.map(|(name, _)| name.clone()));
-            let unknown = manifest.topics.iter().filter(|(_, claim)| matches!(claim, TopicClaim::Unknown(_)));
-            names.extend(unknown.map(|(name, _)| name.clone()));
-        });
-        claim_topics(self, config, &names);
+            let unknown = manifest.topics.iter().filter(|(_, claim)| claim.exact().is_none());
+            Vec::from_iter(unclaimed.map(|(name, _)| name).chain(unknown.map(|(name, _)| name)).cloned())
+        };
+        if self.store.overview.is_none() {
+            claim_topics(self, config, &manifest.read(stale));
+        }
 
         // The replay of a repair needs the offsets that a lost journal had.
         if !self.store.had_journal && self.journal_loss()?.is_none() {
@@ -188,14 +189,6 @@ impl DirInner {
             manifest.record([Change::Partition(partition.clone(), PartitionClaim::default())]);
         }
         manifest.record([Change::Unresolved(partition.clone(), end)]);
-    }
-
-    /// Returns whether the manifest lists the segments of a partition as `log` describes them.
-    pub(super) fn has_exact_claim(&self, partition: &TopicPartition, log: &ClosedLog) -> bool {
-        self.shared.store.manifest.read(|manifest| {
-            let claim = manifest.partitions.get(partition);
-            claim.is_some_and(|claim| claim.segments.is_some() && claim.offsets == (log.start..log.end))
-        })
     }
 
     /// Fails if a log has lost its first segments before the manifest claimed them, and then claims them.
@@ -280,8 +273,7 @@ pub(crate) fn begin_manifest(dir: &DirInner) -> Result<()> {
     let old_points =
         if dir.store.was_undisturbed { None } else { legacy::read_resume_file(names, &dir.path)? };
     let has_old_points = old_points.is_some();
-    manifest.record(old_points.map(Change::ResumePoints));
-    dir.shared.store.resume.load(manifest);
+    manifest.record(old_points.map(|rows| Change::ResumePoints(rows.into())));
 
     if let Some(warning) = dir.manifest_warning() {
         dir.warn(warning);

@@ -13,6 +13,8 @@ use super::replay::{Losses, OnDamage};
 use crate::OpenOptions;
 use crate::error::Result;
 use crate::files::dir_lock::HeldByCaller;
+use crate::files::manifest::Change;
+use crate::files::rows::Rows;
 use crate::kafka::config::ConfigSources;
 use crate::kafka::dir::open::Opening;
 use crate::kafka::dir::{DirInner, LockedDir, LogDir, LogDirOptions};
@@ -47,7 +49,7 @@ impl OfflineReplay {
         begin_manifest(&dir)?;
         dir.shared.store.manifest.sync_reopening()?;
         // A repair may have moved batches, and checks all of them.
-        dir.shared.store.resume.table.lock().clear();
+        dir.shared.store.manifest.record_later([Change::ResumePoints(Rows::new())]);
         if dir.options.backend.names().remove(&path.join(CleanShutdown::FILE_NAME))? {
             dir.options.backend.names().sync_dir(path)?;
         }

@@ -181,18 +181,24 @@ impl StoreFiles {
     /// Adds the ends of the claims to the `offsets` of Kafka's checkpoints, which a store lets lag or does not write.
     pub(crate) fn complete(&self, offsets: &mut CheckpointedOffsets) {
         let Stored { manifest, condition, .. } = &self.snapshot.stored;
+        if self.kept.is_some() {
+            let ends = manifest.partitions.derive(|_, claim| Some(claim.offsets.end));
+            let log_starts = manifest.partitions.derive(|_, claim| {
+                let first =
+                    claim.segments.iter().flatten().next().map_or(Offset::ZERO, |first| first.offsets.start);
+                (claim.offsets.start > first).then_some(claim.offsets.start)
+            });
+            *offsets =
+                CheckpointedOffsets { recovery_points: ends.clone(), log_starts, high_watermarks: ends };
+            return;
+        }
+
         let is_final = self.snapshot.is_closed() && *condition == Condition::Current;
         let lacks_watermarks = !self.snapshot.has_file(HIGH_WATERMARKS);
-
         for (partition, claim) in &manifest.partitions {
             if is_final && claim.segments.is_some() && !manifest.unresolved.contains_key(partition) {
                 let point = offsets.recovery_points.entry(partition.clone()).or_default();
                 *point = claim.offsets.end.max(*point);
-            }
-            let first =
-                claim.segments.iter().flatten().next().map_or(Offset::ZERO, |first| first.offsets.start);
-            if self.kept.is_some() && claim.offsets.start > first {
-                offsets.log_starts.insert(partition.clone(), claim.offsets.start);
             }
             if lacks_watermarks {
                 offsets.high_watermarks.insert(partition.clone(), claim.offsets.end);
@@ -228,7 +234,7 @@ impl StoreFiles {
             || snapshot.entries().unwrap_or_default().iter().any(is_parked);
         let (manifest_file, kept_journal) = kept.map(|kept| (kept.manifest, kept.journal)).unzip();
         let was_undisturbed = snapshot.is_undisturbed();
-        let DirSnapshot { has_spent_journal, may_have_had_journal, .. } = snapshot;
+        let DirSnapshot { has_spent_journal, may_have_had_journal, overview, .. } = snapshot;
         let is_closed = snapshot.is_closed();
         let manifest = ManifestWriter::new(options.backend.clone(), path, snapshot.into_stored(), is_closed)
             .with_file(manifest_file);
@@ -267,6 +273,8 @@ impl StoreFiles {
             identity,
             was_live_copy,
             trusts_folders,
+            overview,
+            upkeep: Mutex::default(),
             journal,
             resume_size: Mutex::new(0),
             untouched: Mutex::default(),

@@ -226,7 +226,7 @@ impl DirInner {
             mode,
             losses: Mutex::default(),
             lost: Vec::new(),
-            compacted,
+            compacted: compacted.into(),
             targets: BTreeMap::new(),
             absent: BTreeSet::new(),
             buffered: 0,

@@ -23,7 +23,7 @@ use kseg_format::{Offset, TopicPartition, crc32c_append};
 use kseg_io_backends::internal::{JobClass, as_deferred};
 use kseg_segment::{FileKind, Suffix, file_name};
 
-use crate::embedded::dir_shared::resume::{ClosedLog, Due, Entry, Key, Table, record};
+use crate::embedded::dir_shared::resume::{ClosedLog, Due, Entry, Key};
 use crate::embedded::partition::resume::UnsyncedPoint;
 use crate::error::{Error, Result};
 use crate::files::manifest::modified_ns;
@@ -31,7 +31,7 @@ use crate::files::offloaded::Offloaded;
 use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::partition::Log;
 use crate::own_files::{DAMAGED_PREFIX, LOG_START};
-use crate::sync::{Mutex, MutexGuard, Ordering, for_each};
+use crate::sync::{Mutex, Ordering, for_each};
 
 /// A partition gets a new point for this part of the size limit. Scanning less is cheaper than the syncs.
 const PARTS_PER_POINT: u64 = 4096;
@@ -40,7 +40,7 @@ const PARTS_PER_LOG: u64 = 128;
 /// The recovery points are stored after a checkpoint of the journal, if the backlog is this part of the size limit.
 const PARTS_PER_FLUSH: u64 = 16;
 /// The number of partitions up to which an open checks the segments of all of them.
-const CHECKED_PARTITIONS: usize = 8;
+pub(crate) const CHECKED_PARTITIONS: usize = 8;
 /// The number of folders for each thread that lists them.
 const FOLDERS_PER_THREAD: usize = 64;
 const LIST_THREADS: usize = 4;
@@ -95,7 +95,7 @@ impl DirInner {
     /// See [`StoreDir::contents_at_open`](crate::embedded::store_api::StoreDir::contents_at_open).
     pub(crate) fn find_untouched(&self) -> Result<BTreeMap<TopicPartition, ClosedLog>> {
         let _call = self.serve()?;
-        let table = self.shared.store.resume.table.lock().clone();
+        let store = &self.shared.store;
         let partitions = self.config.lock().partitions();
         let is_small = partitions.len() <= CHECKED_PARTITIONS;
         if !self.damaged_checkpoints.is_empty() || (is_small && !self.store.trusts_folders) {
@@ -108,9 +108,9 @@ impl DirInner {
             partitions.len().div_ceil(FOLDERS_PER_THREAD).min(LIST_THREADS)
         };
         for_each(threads, &partitions, |partition| {
-            if let Some((listing, log)) = self.key(partition).and_then(|key| table.get(&key)?.closed)
+            if let Some((listing, log)) = self.key(partition).and_then(|key| store.resume_entry(key).closed)
                 && self.marks.lock().recovery_points.get(partition).is_some_and(|&point| point <= log.end)
-                && self.has_exact_claim(partition, &log)
+                && store.manifest.read(|manifest| log.is_claimed_in(manifest, partition))
                 && !self.logs.lock().contains_key(partition)
                 && (self.store.trusts_folders || self.listing(partition) == Some(listing))
                 && (!is_small || self.has_old_segments(partition))
@@ -173,7 +173,7 @@ impl DirInner {
         let size_min = size_max.div_ceil(PARTS_PER_POINT);
         let end = log.inner.marks().log_end.place.filter(|end| size_max > 0 && end.position >= size_min)?;
         let key = self.key(log.partition())?;
-        let point = self.shared.store.resume.table.lock().get(&key).and_then(|entry| entry.point);
+        let point = self.shared.store.resume_entry(key).point;
         let covered = point.map(|point| point.segment).filter(|point| point.base == end.segment);
         let bytes = end.position.saturating_sub(covered.map_or(0, |point| point.size));
         (bytes >= size_min).then_some((key, bytes))
@@ -245,35 +245,46 @@ impl DirInner {
         if !synced.is_empty() || backlog >= size_max.div_ceil(4) {
             self.write_checkpoints(&[RECOVERY_POINTS])?;
         }
-        let changed = self.change_table(|table| {
-            for (key, log, pending) in synced {
-                if log.inner.marks().truncations == pending.truncations {
-                    table.insert(key, Entry { point: Some(pending.point), closed: None });
-                }
-            }
-        });
 
-        let Some(_table) = changed else { return result };
+        let live = self.live_keys();
+        let _changing = self.shared.store.resume.changing.lock();
+        synced.retain(|(_, log, pending)| log.inner.marks().truncations == pending.truncations);
+        let entries =
+            synced.iter().map(|(key, _, pending)| (*key, Entry { point: Some(pending.point), closed: None }));
+        if !self.record_entries(entries.collect(), live) {
+            return result;
+        }
+
         let stored = self.track_health(self.shared.store.manifest.sync());
         result.and(stored)
     }
 
-    /// Records the table if `change` changes it, without the partitions that no longer exist, and returns it then.
-    fn change_table(&self, change: impl FnOnce(&mut Table)) -> Option<MutexGuard<'_, Table>> {
-        let partitions = self.config.lock().partitions();
-        let live: BTreeSet<_> = partitions.iter().filter_map(|partition| self.key(partition)).collect();
-        let mut stored = self.shared.store.resume.table.lock();
-        let mut table = stored.clone();
-        change(&mut table);
-        if table == *stored {
+    /// Returns the keys of all partitions, unless none can have been deleted.
+    fn live_keys(&self) -> Option<BTreeSet<Key>> {
+        if self.overview().is_some() {
             return None;
         }
+        let partitions = self.config.lock().partitions();
+        Some(partitions.iter().filter_map(|partition| self.key(partition)).collect())
+    }
 
-        table.retain(|key, _| live.contains(key));
-        record(&self.shared.store.manifest, &table);
-        // A failed sync may have stored the table, and a truncation must find all of its points.
-        *stored = table;
-        Some(stored)
+    /// Records the `entries` that differ, and returns whether there are any. Then it also removes the rows that are not `live`.
+    fn record_entries(&self, mut entries: BTreeMap<Key, Entry>, live: Option<BTreeSet<Key>>) -> bool {
+        let store = &self.shared.store;
+        entries.retain(|key, entry| store.resume_entry(*key) != *entry);
+        if entries.is_empty() {
+            return false;
+        }
+
+        if let Some(live) = live {
+            let mut keys =
+                store.manifest.read(|manifest| Vec::from_iter(manifest.resume_points.keys().copied()));
+            keys.extend(entries.keys());
+            keys.retain(|key| !live.contains(key));
+            entries.extend(keys.into_iter().map(|key| (key, Entry::default())));
+        }
+        store.manifest.record(entries.into_iter().map(|(key, entry)| entry.change(key)));
+        true
     }
 
     /// Records the `points` and the state of the closed `logs` for the manifest's next sync. Returns whether that is a change.
@@ -287,30 +298,27 @@ impl DirInner {
         let is_lazy = *self.store.resume_size.lock() > 0
             && self.is_only_copy()
             && self.config.lock().partition_count() > 1;
-        let describe = |(partition, log): &(TopicPartition, Arc<Log>)| {
-            let key = self.key(partition)?;
-            let stored = self.shared.store.resume.table.lock().get(&key).and_then(|entry| entry.closed);
-            // A wrong checksum only makes the next recovery open the log.
-            let unchanged =
-                stored.filter(|(_, stored)| log.inner.is_unchanged() && *stored == ClosedLog::of(log));
-            let listing = || listing_of_new(log).or_else(|| self.listing(partition));
-            Some((key, unchanged.or_else(|| Some((listing()?, ClosedLog::of(log))))?))
-        };
-        // A log with foreign files is opened at once, so that each open warns about them.
-        let lazy = logs.iter().filter(|(_, log)| is_lazy && log.load_report().unknown.is_empty());
-        let closed: Vec<_> = lazy.filter_map(describe).collect();
-        let opened: Vec<_> = logs.iter().filter_map(|(partition, _)| self.key(partition)).collect();
 
-        let changed = self.change_table(|table| {
-            for key in &opened {
-                table.entry(*key).and_modify(|entry| entry.closed = None);
-            }
-            points
-                .into_iter()
-                .for_each(|(key, pending)| table.entry(key).or_default().point = Some(pending.point));
-            closed.into_iter().for_each(|(key, closed)| table.entry(key).or_default().closed = Some(closed));
-        });
-        changed.is_some()
+        let mut entries = BTreeMap::new();
+        for (partition, log) in logs {
+            let Some(key) = self.key(partition) else { continue };
+            let Entry { point, closed } = self.shared.store.resume_entry(key);
+            let now = ClosedLog::of(log);
+
+            // A log with foreign files is opened at once, so that each open warns about them.
+            let closed = match closed {
+                _ if !is_lazy || !log.load_report().unknown.is_empty() => None,
+                // A wrong checksum only makes the next recovery open the log.
+                Some((_, stored)) if stored == now && log.inner.is_unchanged() => closed,
+                _ => listing_of_new(log).or_else(|| self.listing(partition)).map(|listing| (listing, now)),
+            };
+            entries.insert(key, Entry { point, closed });
+        }
+        for (key, pending) in points {
+            entries.entry(key).or_default().point = Some(pending.point);
+        }
+
+        self.record_entries(entries, self.live_keys())
     }
 }
 

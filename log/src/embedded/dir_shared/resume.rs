@@ -3,17 +3,16 @@
 //! The table is a cache in the manifest. A point that is missing, damaged or contradicted only causes a longer scan.
 //! `docs/on-disk-format.md` describes the format, and `dir/resume.rs` decides when it is written.
 //!
-//! Lock order: a log's writer lock, the table, the manifest.
+//! Lock order: a log's writer lock, `changing`, the manifest.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
-use kseg_format::{Offset, Uuid};
+use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_segment::internal::ResumePoint;
 
-use crate::files::manifest::{Change, ManifestWriter, PartitionClaim};
-
+use super::SharedStore;
+use crate::files::manifest::{Change, Manifest, PartitionClaim};
 use crate::sync::{AtomicU64, Mutex, Ordering};
 
 /// The longest time for which appended bytes wait for a resume point.
@@ -24,7 +23,6 @@ const IS_CLOSED: u8 = 4;
 
 /// A topic id and a partition index.
 pub(crate) type Key = (Uuid, i32);
-pub(crate) type Table = BTreeMap<Key, Entry>;
 /// A function that starts a checkpoint in the background.
 pub(crate) type Trigger = Arc<dyn Fn(Due) + Send + Sync>;
 
@@ -80,14 +78,20 @@ impl ClosedLog {
             has_deleted: false,
         }
     }
+
+    /// Returns whether `manifest` lists the segments of `partition`, and has these offsets for it.
+    pub(crate) fn is_claimed_in(&self, manifest: &Manifest, partition: &TopicPartition) -> bool {
+        let claim = manifest.partitions.get(partition);
+        claim.is_some_and(|claim| claim.segments.is_some() && claim.offsets == (self.start..self.end))
+    }
 }
 
-/// The table of a data directory, and the bytes that were appended since it was written.
+/// The bytes that were appended to a data directory since its points were saved.
 ///
 /// The counters are SeqCst, so that an append that passes the limit and a checkpoint that raises it cannot miss each other.
 pub(crate) struct ResumePoints {
-    /// Held while the file is written.
-    pub(crate) table: Mutex<Table>,
+    /// Held from the check of a point until its change is synced.
+    pub(crate) changing: Mutex<()>,
     pub(crate) backlog: AtomicU64,
     /// The backlog at which the trigger is called, or 0 if no points are taken.
     pub(crate) limit: AtomicU64,
@@ -99,15 +103,7 @@ pub(crate) struct ResumePoints {
 impl ResumePoints {
     pub(crate) fn new() -> ResumePoints {
         let [backlog, limit, round] = [0; 3].map(AtomicU64::new);
-        ResumePoints { table: Mutex::default(), backlog, limit, round, trigger: Mutex::default() }
-    }
-
-    /// Reads the table from the manifest.
-    pub(crate) fn load(&self, manifest: &ManifestWriter) {
-        let table = manifest.read(|manifest| {
-            manifest.resume_points.iter().filter_map(|(key, row)| Some((*key, Entry::decode(row)?))).collect()
-        });
-        *self.table.lock() = table;
+        ResumePoints { changing: Mutex::default(), backlog, limit, round, trigger: Mutex::default() }
     }
 
     /// Adds `bytes` to the backlog. Returns the checkpoints to schedule, with their delays.
@@ -132,18 +128,19 @@ impl ResumePoints {
     }
 }
 
-/// Records the rows of `table` that differ from the manifest's, without a sync.
-pub(crate) fn record(manifest: &ManifestWriter, table: &Table) {
-    let mut rows = manifest.read(|manifest| {
-        let removed = manifest.resume_points.keys().filter(|key| !table.contains_key(key));
-        Vec::from_iter(removed.map(|key| (*key, Bytes::new())))
-    });
-    rows.extend(table.iter().map(|(key, entry)| (*key, entry.encode())));
-
-    manifest.record(rows.into_iter().map(|(key, row)| Change::ResumePoint(key, row)));
+impl SharedStore {
+    /// Returns the entry of a partition, which is empty if the manifest has none.
+    pub(crate) fn resume_entry(&self, key: Key) -> Entry {
+        self.manifest.read(|manifest| Entry::decode(manifest.resume_points.get(&key)?)).unwrap_or_default()
+    }
 }
 
 impl Entry {
+    /// Returns the change that gives a partition this entry. An empty one removes its row.
+    pub(crate) fn change(self, key: Key) -> Change {
+        Change::ResumePoint(key, if self == Entry::default() { Bytes::new() } else { self.encode() })
+    }
+
     fn encode(&self) -> Bytes {
         let Entry { point, closed } = self;
         let flags = point.map_or(0, |point| HAS_POINT | if point.has_producers { HAS_PRODUCERS } else { 0 });
@@ -163,7 +160,7 @@ impl Entry {
         out.into()
     }
 
-    fn decode(mut row: &[u8]) -> Option<Entry> {
+    pub(crate) fn decode(mut row: &[u8]) -> Option<Entry> {
         let flags = row.try_get_u8().ok()?;
         let mut entry = Entry::default();
 

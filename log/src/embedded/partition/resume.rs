@@ -16,12 +16,12 @@ use std::sync::Arc;
 use kseg_format::Offset;
 use kseg_segment::Segment;
 
-use crate::embedded::dir_shared::resume::{ClosedLog, Key, Point, Table, record};
+use crate::embedded::dir_shared::SharedStore;
+use crate::embedded::dir_shared::resume::{ClosedLog, Entry, Key, Point};
 use crate::error::Result;
 use crate::files::partition_metadata::read_topic_id;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::{Inner, Log};
-use crate::sync::Mutex;
 
 impl ClosedLog {
     pub(crate) fn of(log: &Log) -> ClosedLog {
@@ -48,11 +48,14 @@ pub(crate) struct UnsyncedPoint {
 }
 
 impl Inner {
-    /// Returns the table and the log's key in it, if the table has any entries.
-    fn resume_key(&self) -> Result<Option<(&Mutex<Table>, Key)>> {
-        let table = self.shared.as_ref().map(|shared| &shared.store.resume.table);
-        let Some(table) = table.filter(|table| !table.lock().is_empty()) else { return Ok(None) };
-        Ok(read_topic_id(&*self.backend, &self.dir)?.map(|id| (table, (id, self.partition.partition))))
+    /// Returns the directory's state and the log's key, if any partition has an entry.
+    fn resume_key(&self) -> Result<Option<(&SharedStore, Key)>> {
+        let has_entries =
+            |store: &&SharedStore| store.manifest.read(|manifest| !manifest.resume_points.is_empty());
+        let Some(store) = self.shared.as_ref().map(|shared| &shared.store).filter(has_entries) else {
+            return Ok(None);
+        };
+        Ok(read_topic_id(&*self.backend, &self.dir)?.map(|id| (store, (id, self.partition.partition))))
     }
 
     /// Takes a point at the end of the segments, and writes the producer snapshot that it needs.
@@ -112,30 +115,29 @@ pub(crate) fn note_backlog(log: &Inner, bytes: u64, deferred: &mut Deferred) {
 
 /// Removes a point that a truncation has passed. This must succeed before the next append reuses its offsets.
 pub(crate) fn lower_resume_point(log: &Inner) -> Result<()> {
-    let (marks, Some(shared)) = (log.marks(), &log.shared) else { return Ok(()) };
+    let marks = log.marks();
     let found = if marks.truncations > 0 { log.resume_key()? } else { None };
-    let Some((table, key)) = found else { return Ok(()) };
-    let mut table = table.lock();
-    let point = table.get(&key).and_then(|entry| entry.point);
-    if point.is_none_or(|point| point.segment.next_offset <= marks.log_end.offset) {
+    let Some((store, key)) = found else { return Ok(()) };
+
+    let _changing = store.resume.changing.lock();
+    if store.resume_entry(key).point.is_none_or(|point| point.segment.next_offset <= marks.log_end.offset) {
         return Ok(());
     }
-    table.remove(&key);
-    record(&shared.store.manifest, &table);
-    shared.store.manifest.sync_before_removal()
+    store.manifest.record([Entry::default().change(key)]);
+    store.manifest.sync_before_removal()
 }
 
 /// Returns the stored point if it is in `segment`, and not above `durable`. Forgets a point that cannot be used,
 /// because the full check rewrites the indexes.
 pub(crate) fn resume_in(log: &Inner, segment: &Segment, durable: Offset) -> Result<Option<Point>> {
-    let Some((table, key)) = log.resume_key()? else { return Ok(None) };
-    let Some(point) = table.lock().get(&key).and_then(|entry| entry.point) else { return Ok(None) };
+    let Some((store, key)) = log.resume_key()? else { return Ok(None) };
+    let Some(point) = store.resume_entry(key).point else { return Ok(None) };
     let epoch = log.epochs.read().latest().map(|entry| entry.epoch);
     if point.segment.next_offset <= durable
         && segment.can_resume(&point.segment, epoch).map_err(|e| log.wrap(e))?
     {
         return Ok(Some(point));
     }
-    table.lock().remove(&key);
+    store.manifest.record_later([Entry::default().change(key)]);
     Ok(None)
 }

@@ -3,11 +3,14 @@
 use super::{Abort, Buffered, ClosedLog, Commit, StoreLog};
 use crate::embedded::commit::{Delivery, through_journal};
 use crate::embedded::dir::repairer::Repairer;
+use crate::embedded::dir::resume::CHECKED_PARTITIONS;
 use crate::error::Result;
 use crate::files::config::topics_file::Topic;
-use crate::files::manifest::Change;
-use crate::kafka::dir::{LogDir, LogDirOptions, TopicSurvey};
+use crate::files::manifest::{Change, Upkeep};
+use crate::files::rows::{Field, Rows};
+use crate::kafka::dir::{LogDir, LogDirOptions, ShutdownReport, TopicSurvey};
 use crate::kafka::partition::flush_together::sync_folders_together;
+use crate::own_files::POSITIONS_TOPIC;
 use crate::runtime::removals::Owner;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Entry, IoError};
@@ -20,6 +23,22 @@ use std::sync::Arc;
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct StoreDir(pub LogDir);
+
+/// The topics and partitions of a store at its open.
+#[derive(Debug)]
+pub struct Contents<T: Field> {
+    /// The topics that the other fields leave out. None has changed since a clean shutdown.
+    pub unparsed: Rows<String, T>,
+    /// The topics.
+    pub survey: TopicSurvey,
+    /// The partitions that have a folder.
+    pub present: Vec<TopicPartition>,
+    /// The partitions that must exist.
+    pub claimed: Vec<TopicPartition>,
+    /// The partitions that are not open, and whose folders are as the last clean shutdown left them. They need no recovery, even
+    /// after a crash.
+    pub untouched: BTreeMap<TopicPartition, ClosedLog>,
+}
 
 impl std::ops::Deref for StoreDir {
     type Target = LogDir;
@@ -143,18 +162,54 @@ impl StoreDir {
         self.inner.store.journal.between_commits(read)
     }
 
-    /// Works like [`LogDir::partitions`] and [`LogDir::survey`] for a directory that has just been opened.
+    /// Returns the topics and partitions of a directory that has just been opened.
     ///
-    /// With `finds_untouched`, also returns the partitions that are not open and whose folders are as the last clean shutdown left
-    /// them. They need no recovery, even after a crash. Directly after a clean shutdown, the folders are not inspected.
-    pub fn contents_at_open(
+    /// Without `finds_untouched`, the caller opens all of them. Directly after a clean shutdown, the folders are not inspected.
+    /// `describe` gets an unparsed topic and its partitions when it is first needed.
+    pub fn contents_at_open<T: Field>(
         &self,
         finds_untouched: bool,
-    ) -> Result<(Vec<TopicPartition>, TopicSurvey, BTreeMap<TopicPartition, ClosedLog>)> {
-        let partitions = self.inner.known_partitions()?;
-        let survey = self.survey_of(&partitions)?;
-        let untouched = if finds_untouched { self.inner.find_untouched()? } else { BTreeMap::new() };
-        Ok((partitions, survey, untouched))
+        describe: fn(&Topic, Vec<ClosedLog>) -> T,
+    ) -> Result<Contents<T>> {
+        let dir = &self.inner;
+        let is_large = dir.config.lock().partition_count() > CHECKED_PARTITIONS;
+        if finds_untouched && is_large && dir.overview().is_some() && dir.found_deletions.is_empty() {
+            let mut unparsed = dir.closed_topics(describe);
+            unparsed.remove(POSITIONS_TOPIC);
+
+            let positions = dir.config.lock().entry(POSITIONS_TOPIC);
+            let indexes = positions.iter().flat_map(|topic| 0..topic.partitions);
+            let present = indexes.map(|index| TopicPartition::new(POSITIONS_TOPIC, index)).collect();
+            let topics = positions.into_iter().map(|topic| (POSITIONS_TOPIC.to_owned(), topic)).collect();
+            let survey = TopicSurvey { topics, failed: Vec::new() };
+            return Ok(Contents {
+                unparsed,
+                survey,
+                present,
+                claimed: Vec::new(),
+                untouched: BTreeMap::new(),
+            });
+        }
+
+        let present = dir.known_partitions()?;
+        Ok(Contents {
+            survey: self.survey_of(&present)?,
+            present,
+            claimed: dir.shared.store.manifest.read(|manifest| manifest.partitions.all_keys()),
+            untouched: if finds_untouched { dir.find_untouched()? } else { BTreeMap::new() },
+            unparsed: Rows::new(),
+        })
+    }
+
+    /// Returns the value that the last close was given, unless this run has done more than append.
+    pub fn upkeep(&self) -> Option<Upkeep> {
+        Some(self.inner.overview()?.upkeep)
+    }
+
+    /// Works like [`LogDir::shutdown`], and stores `upkeep` for the next run.
+    pub fn shutdown_with_upkeep(&self, upkeep: Upkeep) -> Result<ShutdownReport> {
+        *self.inner.store.upkeep.lock() = Some(upkeep);
+        self.shutdown()
     }
 
     /// Returns the logs that are open.

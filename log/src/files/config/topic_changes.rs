@@ -112,7 +112,7 @@ impl ChangeLog {
     /// Applies the contents of the file, if it exists, to the topics of the `kseg-topics.json` with these contents.
     ///
     /// Also returns the changes to `kseg-config.json`.
-    pub(super) fn apply(
+    pub(crate) fn apply(
         bytes: Option<&[u8]>,
         journalled: &TopicLines,
         topics_file: Option<&[u8]>,
@@ -122,7 +122,7 @@ impl ChangeLog {
     ) -> Result<(ChangeLog, SavedChange)> {
         let mut log = ChangeLog {
             exists: bytes.is_some(),
-            listed: topics.0.len(),
+            listed: topics.0.len_max(),
             has_topics_file: topics_file.is_some(),
             checksum: crc32c::crc32c(topics_file.unwrap_or_default()),
             manifest_sequence: topics_file.and_then(manifest_sequence),

@@ -28,6 +28,7 @@ use crate::error::{Error, Result, TopicProblem};
 use crate::file_limits;
 use crate::files::config::topic_lines::TopicLines;
 use crate::files::legacy;
+use crate::files::rows::Rows;
 use crate::kafka::config::LogConfig;
 use crate::kafka::topic_name::{check_topic_name, topic_names_collide};
 use crate::own_files;
@@ -201,7 +202,7 @@ impl Entry {
 
 /// The file's content, by topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Topics(pub BTreeMap<String, Topic>);
+pub struct Topics(pub Rows<String, Topic>);
 
 impl Topics {
     /// Reads the file, and applies the journal's `lines` and the change log.
@@ -269,7 +270,7 @@ impl Topics {
             let topic = entry.into_topic(&name, defaults).map_err(refuse)?;
             topics.insert(name, topic);
         }
-        Ok(Topics(topics))
+        Ok(Topics(topics.into()))
     }
 
     /// Returns the contents of the file in `dir`, unless they exceed its limit.
@@ -353,7 +354,7 @@ mod tests {
             partitions: 3,
             config: BTreeMap::from([("cleanup.policy".to_owned(), "compact".to_owned())]),
         };
-        let topics = Topics(BTreeMap::from([("orders".to_owned(), topic)]));
+        let topics = Topics(Rows::from_iter([("orders".to_owned(), topic)]));
         let bytes = topics.to_bytes(Path::new("/"), Some(12)).expect("encoded");
         backend.names().write(&Path::new("/").join(TOPICS), &bytes, false).expect("written");
         assert_eq!((is_altered(&bytes), manifest_sequence(&bytes)), (false, Some(12)));
@@ -393,7 +394,7 @@ mod tests {
 
     #[test]
     fn names_that_collide_are_refused() {
-        let topics = Topics(BTreeMap::from([(
+        let topics = Topics(Rows::from_iter([(
             "a.b".to_owned(),
             Topic { id: Uuid::ZERO, partitions: 1, config: BTreeMap::new() },
         )]));

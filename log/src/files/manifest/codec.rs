@@ -12,10 +12,13 @@ use bytes::{Buf, BufMut, Bytes};
 use kseg_format::{Offset, TopicPartition, Uuid, crc32c_append};
 use kseg_journal::Mark;
 
-use super::{Accepted, Change, Close, Manifest, PartitionClaim, SegmentClaim, TopicClaim, Visitor};
+use super::{
+    Accepted, Change, Close, Manifest, Overview, PartitionClaim, SegmentClaim, TopicClaim, Upkeep, Visitor,
+};
 use crate::files::config::topic_lines::TopicLines;
 use crate::files::config::topics_file::Topic;
 use crate::files::legacy;
+use crate::files::rows::{Field, Rows};
 use crate::kafka::topic_name::check_topic_name;
 
 /// The version of all files that kseg adds to a data directory.
@@ -161,21 +164,15 @@ pub(super) fn read_frame(bytes: &[u8]) -> Option<(u64, Vec<Change>, usize)> {
 pub(super) fn put_change(out: &mut Vec<u8>, change: &Change) {
     match change {
         Change::MarkStore => out.put_u8(b'K'),
-        Change::Topic(name, TopicClaim::Exact(topic)) => {
-            out.put_u8(b'T');
-            put_bytes(out, name.as_bytes());
-            out.put_slice(&topic.id.to_bytes());
-            out.put_i32(topic.partitions);
-            out.put_u32(topic.config.len() as u32);
-            for (key, value) in &topic.config {
-                put_bytes(out, key.as_bytes());
-                put_bytes(out, value.as_bytes());
-            }
+        Change::Claims(topics, partitions) => {
+            out.put_u8(b'G');
+            put_rows(out, topics, |out, name| put_bytes(out, name.as_bytes()), put_topic);
+            put_rows(out, partitions, put_partition, put_claim);
         }
-        Change::Topic(name, TopicClaim::Unknown(id)) => {
-            out.put_u8(b'U');
+        Change::Topic(name, claim) => {
+            out.put_u8(if claim.exact().is_some() { b'T' } else { b'U' });
             put_bytes(out, name.as_bytes());
-            out.put_slice(&id.to_bytes());
+            put_topic(out, claim);
         }
         Change::DeleteTopic(name) => {
             out.put_u8(b't');
@@ -232,14 +229,12 @@ pub(super) fn put_change(out: &mut Vec<u8>, change: &Change) {
         }
         Change::ResumePoints(rows) => {
             out.put_u8(b'Q');
-            out.put_u32(rows.len() as u32);
-            for (key, row) in rows {
-                put_resume_row(out, *key, row);
-            }
+            put_rows(out, rows, put_key, |out, row| out.put_slice(row));
         }
         Change::ResumePoint(key, row) => {
             out.put_u8(b'q');
-            put_resume_row(out, *key, row);
+            put_key(out, key);
+            put_bytes(out, row);
         }
         Change::Identity(identity) => {
             out.put_u8(b'I');
@@ -251,14 +246,47 @@ pub(super) fn put_change(out: &mut Vec<u8>, change: &Change) {
             out.put_slice(&[b'X', close.is_journal_spent.into()]);
             put_optional(out, close.broker_epoch.map(i64::cast_unsigned));
             put_optional(out, close.topics_modified);
+            put_optional(out, close.overview.map(|overview| overview.checksum));
+            if let Some(Overview { upkeep, .. }) = close.overview {
+                out.put_u32(upkeep.partitions_with_spares);
+                put_optional(out, upkeep.period_ms.map(i64::cast_unsigned));
+            }
         }
     }
 }
 
-fn put_resume_row(out: &mut Vec<u8>, (id, index): (Uuid, i32), row: &[u8]) {
+/// Writes each key with the length of its value, so that a reader can skip the values.
+fn put_rows<K: Field + Ord, V: Field>(
+    out: &mut Vec<u8>,
+    rows: &Rows<K, V>,
+    put_key: fn(&mut Vec<u8>, &K),
+    put_value: fn(&mut Vec<u8>, &V),
+) {
+    out.put_u32(rows.len() as u32);
+    let mut bytes = Vec::new();
+    for (key, value) in rows {
+        bytes.clear();
+        put_value(&mut bytes, value);
+        put_key(out, key);
+        put_bytes(out, &bytes);
+    }
+}
+
+fn put_topic(out: &mut Vec<u8>, claim: &TopicClaim) {
+    out.put_slice(&claim.id().to_bytes());
+
+    let Some(topic) = claim.exact() else { return };
+    out.put_i32(topic.partitions);
+    out.put_u32(topic.config.len() as u32);
+    for (key, value) in &topic.config {
+        put_bytes(out, key.as_bytes());
+        put_bytes(out, value.as_bytes());
+    }
+}
+
+fn put_key(out: &mut Vec<u8>, (id, index): &(Uuid, i32)) {
     out.put_slice(&id.to_bytes());
-    out.put_i32(index);
-    put_bytes(out, row);
+    out.put_i32(*index);
 }
 
 fn put_optional(out: &mut Vec<u8>, number: Option<u64>) {
@@ -309,6 +337,10 @@ impl<'b> Decoder<'b> {
     fn change(&mut self) -> Option<Change> {
         Some(match self.0.try_get_u8().ok()? {
             b'K' => Change::MarkStore,
+            b'G' => Change::Claims(
+                self.rows(Self::name, |row| Decoder(row).topic_claim())?,
+                self.rows(Self::partition, |row| Decoder(row).claim())?,
+            ),
             b'T' => Change::Topic(self.name()?, TopicClaim::Exact(self.topic()?)),
             b'U' => Change::Topic(self.name()?, TopicClaim::Unknown(self.id()?)),
             b't' => Change::DeleteTopic(self.name()?),
@@ -327,9 +359,9 @@ impl<'b> Decoder<'b> {
             }
             b'A' => Change::Accept(self.partition()?, self.offsets()?),
             b'D' => Change::Deleted(self.u64()?, self.list(Self::id)?),
-            b'R' => Change::ResumePoints(legacy::resume_rows(self.bytes()?)),
-            b'Q' => Change::ResumePoints(BTreeMap::from_iter(self.list(Self::resume_row)?)),
-            b'q' => self.resume_row().map(|(key, row)| Change::ResumePoint(key, row))?,
+            b'R' => Change::ResumePoints(legacy::resume_rows(self.bytes()?).into()),
+            b'Q' => Change::ResumePoints(self.rows(Self::key, |row| Some(Bytes::copy_from_slice(row)))?),
+            b'q' => Change::ResumePoint(self.key()?, Bytes::copy_from_slice(self.bytes()?)),
             b'I' => Change::Identity(self.optional()?),
             b'V' => Change::Visitor(match self.array()? {
                 [0] => None,
@@ -341,13 +373,50 @@ impl<'b> Decoder<'b> {
                 is_journal_spent: self.flag()?,
                 broker_epoch: self.optional()?.map(u64::cast_signed),
                 topics_modified: self.optional()?,
+                overview: match self.optional()? {
+                    Some(checksum) => Some(Overview { checksum, upkeep: self.upkeep()? }),
+                    None => None,
+                },
             }),
             _ => return None,
         })
     }
 
-    fn resume_row(&mut self) -> Option<((Uuid, i32), Bytes)> {
-        Some(((self.id()?, self.u32()?.cast_signed()), Bytes::copy_from_slice(self.bytes()?)))
+    /// Reads the keys of a table. `parse` later gets the bytes of each value that is used.
+    fn rows<K: Field + Ord, V: Field>(
+        &mut self,
+        key: impl Fn(&mut Self) -> Option<K>,
+        parse: fn(&[u8]) -> Option<V>,
+    ) -> Option<Rows<K, V>> {
+        let table = self.0;
+        let rows = self.list(|row| {
+            let (key, len) = (key(row)?, row.bytes()?.len());
+            let end = table.len() - row.0.len();
+            Some((key, end - len..end))
+        })?;
+        let table = table[..table.len() - self.0.len()].to_vec();
+
+        let (keys, values): (Vec<K>, Vec<_>) = rows.into_iter().unzip();
+        let is_sorted = keys.is_sorted_by(|earlier, later| earlier < later);
+        is_sorted.then(|| Rows::lazy(keys.into(), move |index| parse(&table[values[index].clone()])))
+    }
+
+    fn key(&mut self) -> Option<(Uuid, i32)> {
+        Some((self.id()?, self.u32()?.cast_signed()))
+    }
+
+    fn upkeep(&mut self) -> Option<Upkeep> {
+        let partitions_with_spares = self.u32()?;
+        let period_ms = self.optional()?.map(|ms| ms.cast_signed().max(1));
+        Some(Upkeep { partitions_with_spares, period_ms })
+    }
+
+    /// Reads all remaining bytes. Those of a topic with an unknown entry have only its id.
+    fn topic_claim(&mut self) -> Option<TopicClaim> {
+        match self.0.try_into() {
+            Ok(id) => Some(TopicClaim::Unknown(Uuid::from_bytes(id))),
+            Err(_) => self.topic().map(TopicClaim::Exact),
+        }
     }
 
     fn optional(&mut self) -> Option<Option<u64>> {
@@ -464,7 +533,7 @@ mod tests {
             Change::Journalled([(first.clone(), Offset::new(35))].into()),
             Change::Splice(first, offsets(20, i64::MAX), claim(10, &[20, 30, 31])),
             Change::Journal(Some(Mark::from_bytes(&[5; Mark::LEN]))),
-            Change::ResumePoints([((Uuid::ZERO, 0), Bytes::from_static(b"point"))].into()),
+            Change::ResumePoints(Rows::from_iter([((Uuid::ZERO, 0), Bytes::from_static(b"point"))])),
             Change::ResumePoint((Uuid::ZERO, 1), Bytes::from_static(b"other")),
             Change::ResumePoint((Uuid::ZERO, 0), Bytes::new()),
             Change::Identity(Some(9)),
@@ -517,8 +586,10 @@ mod tests {
         let mut manifest = last.manifest.clone();
         manifest.journal = Some(Mark::from_bytes(&[6; Mark::LEN]));
         manifest.note_journalled(&TopicPartition::new("t", 0), Offset::new(36));
+        let upkeep = Upkeep { partitions_with_spares: 2, period_ms: Some(3) };
+        let overview = Some(Overview { checksum: 1, upkeep });
         manifest.close =
-            Some(Close { is_journal_spent: true, broker_epoch: Some(-1), topics_modified: None });
+            Some(Close { is_journal_spent: true, broker_epoch: Some(-1), topics_modified: None, overview });
         let with_progress = |sequence| decode(&[file.clone(), progress_frame(sequence, &manifest)].concat());
 
         assert_eq!(with_progress(last.sequence - 1).as_ref(), Some(&last));

@@ -7,6 +7,7 @@ use kseg_io_backends::{Backend, OpenHow};
 
 use super::codec::{self, HEADER_LEN};
 use super::{Condition, Manifest, PartitionClaim, Stored};
+use crate::files::rows::Rows;
 use crate::own_files::MANIFEST;
 
 const CHECKSUM_LEN: usize = 4;
@@ -54,7 +55,8 @@ impl ManifestCursor {
 
         // This snapshot stands in for the earlier frames.
         let claim = PartitionClaim { offsets: Offset::ZERO..end, segments: Some(Vec::new()) };
-        let earlier = Manifest { partitions: [(partition.clone(), claim)].into(), ..Manifest::default() };
+        let earlier =
+            Manifest { partitions: Rows::from_iter([(partition.clone(), claim)]), ..Manifest::default() };
         let bytes = [&codec::encode(self.sequence, &earlier), frames].concat();
         let stored = Stored::decode(root, Some(&bytes)).ok()?;
         debug_assert!(stored.condition != Condition::Absent, "the first frame must match the format");

@@ -269,6 +269,11 @@ impl ManifestWriter {
             return;
         }
 
+        // A repair changes a store that stays closed.
+        if let Some(close) = &mut state.manifest.close {
+            close.overview = None;
+        }
+
         state.sequence = state.sequence.saturating_add(1);
         state.held.extend(codec::frame(state.sequence, &body));
     }

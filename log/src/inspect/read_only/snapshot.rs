@@ -35,7 +35,7 @@ use crate::files::config::topic_changes::ChangeLog;
 use crate::files::config::topics_file::{Topic, Topics};
 use crate::files::dir_lock;
 use crate::files::manifest::modified_ns;
-use crate::files::manifest::{Condition, CopyManifest, PartitionClaim, Stored, Visitor};
+use crate::files::manifest::{Condition, CopyManifest, Overview, PartitionClaim, Stored, Visitor};
 use crate::files::partition_metadata::read_topic_id;
 use crate::kafka::config::{ConfigFiles, is_broker_dir};
 use crate::kafka::topic_name::DirKind;
@@ -70,6 +70,8 @@ pub struct DirSnapshot {
     infers: bool,
     /// The names of the folders that are [left over](copied).
     left_over_folders: Arc<BTreeSet<String>>,
+    /// The overview of a closed store, if it applies. The entries then lack the folders of the partitions.
+    pub(crate) overview: Option<Overview>,
 }
 
 /// The state in which the last writer has left a directory.
@@ -168,13 +170,15 @@ impl DirSnapshot {
         root: &Path,
         journal_bytes: u64,
     ) -> Option<(DirSnapshot, KeptFiles)> {
-        let (files, kept) = Files::of_closed(backend, root, journal_bytes)?;
-        let snapshot = rules::reconcile(files).ok()?;
+        let (files, kept, overview) = Files::of_closed(backend, root, journal_bytes)?;
+        let snapshot = DirSnapshot { overview, ..rules::reconcile(files).ok()? };
 
         let manifest = &snapshot.stored.manifest;
-        let has_all_claims = manifest.unresolved.is_empty()
-            && manifest.partitions.values().all(|claim| claim.segments.is_some());
-        (has_all_claims && snapshot.is_undisturbed()).then_some((snapshot, kept))
+        let has_all_claims = || {
+            manifest.unresolved.is_empty()
+                && manifest.partitions.values().all(|claim| claim.segments.is_some())
+        };
+        ((overview.is_some() || has_all_claims()) && snapshot.is_undisturbed()).then_some((snapshot, kept))
     }
 
     /// Returns the current state of the same directory, with the same kind of claims.
@@ -274,7 +278,10 @@ impl DirSnapshot {
         }
 
         let has_broker_files = is_broker_dir(|name| Ok(self.files.has(name)), marker.get()?)?;
+        let manifest = &self.stored.manifest;
+        let claimed = || Topics(manifest.topics.derive(|_, claim| claim.exact().cloned()));
         Ok(ConfigFiles {
+            known: self.overview.map(|_| (claimed(), manifest.partitions.len_max())),
             lines: &self.files.lines,
             changes: changes.get()?,
             topics: topics.get()?,

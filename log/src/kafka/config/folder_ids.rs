@@ -4,10 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kseg_format::{TopicPartition, Uuid};
 
+use crate::files::config::topics_file::Topics;
+use crate::files::rows::Rows;
+use crate::sync::PureCell;
+
 /// The id in each folder. An unreadable id is [`Uuid::ZERO`], which matches no topic.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FolderIds {
-    topics: BTreeMap<String, TopicFolders>,
+    topics: Rows<String, TopicFolders>,
     /// The topics that have a folder with each id.
     owners: IdOwners,
     len: usize,
@@ -20,6 +24,15 @@ struct TopicFolders {
 }
 
 impl FolderIds {
+    /// Returns the ids for a directory whose `len` folders are exactly the partitions of `topics`.
+    pub(super) fn of_topics(topics: &Topics, len: usize) -> FolderIds {
+        let topics = topics.0.derive(|_, topic| {
+            let by_index = (0..topic.partitions).map(|index| (index, Some(topic.id))).collect();
+            Some(TopicFolders { by_index, by_id: [(topic.id, (0..topic.partitions).collect())].into() })
+        });
+        FolderIds { topics, owners: IdOwners::deferred(), len }
+    }
+
     /// Returns the number of folders.
     pub(super) fn len(&self) -> usize {
         self.len
@@ -30,7 +43,7 @@ impl FolderIds {
     }
 
     pub(super) fn topics(&self) -> impl Iterator<Item = &str> {
-        self.topics.keys().map(String::as_str)
+        self.topics.iter().map(|(topic, _)| topic.as_str())
     }
 
     /// Returns the topics that equal `name` or collide with it.
@@ -68,7 +81,8 @@ impl FolderIds {
     /// Returns the topics that have a folder with `id`, each with the lowest such partition index.
     pub(super) fn with_id(&self, id: Uuid) -> impl Iterator<Item = (&str, i32)> {
         let first = move |topic| self.topics.get(topic)?.by_id.get(&id)?.first().copied();
-        self.owners.of(id).filter_map(move |topic| Some((topic, first(topic)?)))
+        let all = self.iter().filter_map(|(topic, _, id)| Some((id?, topic)));
+        self.owners.of(id, all).filter_map(move |topic| Some((topic, first(topic)?)))
     }
 
     pub(super) fn insert(&mut self, partition: &TopicPartition, id: Option<Uuid>) {
@@ -117,20 +131,41 @@ impl FolderIds {
 }
 
 /// An index of topics by id.
-#[derive(Clone, Debug, Default)]
-pub(super) struct IdOwners(BTreeSet<(Uuid, String)>);
+#[derive(Clone, Debug)]
+pub(super) struct IdOwners(PureCell<BTreeSet<(Uuid, String)>>);
+
+impl Default for IdOwners {
+    fn default() -> Self {
+        IdOwners(BTreeSet::new().into())
+    }
+}
 
 impl IdOwners {
-    pub(super) fn of(&self, id: Uuid) -> impl Iterator<Item = &str> {
-        let later = self.0.range((id, String::new())..);
+    /// Returns an index that its first lookup builds.
+    pub(super) fn deferred() -> IdOwners {
+        IdOwners(PureCell::new())
+    }
+
+    /// Returns the topics that have `id`. `all` has the present id of each topic.
+    pub(super) fn of<'t>(
+        &self,
+        id: Uuid,
+        all: impl Iterator<Item = (Uuid, &'t str)>,
+    ) -> impl Iterator<Item = &str> {
+        let index = self.0.get_or_init(|| all.map(|(id, topic)| (id, topic.to_owned())).collect());
+        let later = index.range((id, String::new())..);
         later.take_while(move |(other, _)| *other == id).map(|(_, topic)| topic.as_str())
     }
 
     pub(super) fn insert(&mut self, id: Uuid, topic: &str) {
-        self.0.insert((id, topic.to_owned()));
+        if let Some(index) = self.0.get_mut() {
+            index.insert((id, topic.to_owned()));
+        }
     }
 
     pub(super) fn remove(&mut self, id: Uuid, topic: &str) {
-        self.0.remove(&(id, topic.to_owned()));
+        if let Some(index) = self.0.get_mut() {
+            index.remove(&(id, topic.to_owned()));
+        }
     }
 }

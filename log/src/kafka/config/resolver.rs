@@ -87,6 +87,8 @@ pub(crate) struct ConfigFiles<'f> {
     pub(crate) has_broker_files: bool,
     /// `None` if the directory has not been listed.
     pub(crate) entries: Option<&'f [kseg_io_backends::Entry]>,
+    /// The topics and their number of partitions, if `topics` is known to have exactly these. `entries` then lacks their folders.
+    pub(crate) known: Option<(Topics, usize)>,
 }
 
 /// The configuration of a log without a data directory.
@@ -112,7 +114,7 @@ impl ConfigResolver {
         let has_broker_files = has_broker_files(backend, dir)?;
 
         let (changes, topics) = (changes.as_deref(), topics.as_deref());
-        let files = ConfigFiles { lines, changes, topics, has_broker_files, entries: None };
+        let files = ConfigFiles { lines, changes, topics, has_broker_files, entries: None, known: None };
         let mut resolver = Self::of_files(backend, dir, &files, sources, &LogConfig::default(), |_| None)?;
         resolver.omit_new_topics(backend, dir, |_| false)?;
         Ok(resolver)
@@ -152,19 +154,20 @@ impl ConfigResolver {
         known_id: impl Fn(&TopicPartition) -> Option<Uuid>,
     ) -> Result<Self> {
         LogConfig::from_pairs(pairs(&sources.overrides))?;
-        let (topics, change_log, logged) =
-            Topics::parse_with_saved(files.topics, files.changes, files.lines, dir, defaults)?;
+        let (topics, change_log, logged) = match files.known.clone() {
+            Some((mut topics, _)) => {
+                let (log, logged) =
+                    ChangeLog::apply(None, files.lines, files.topics, &mut topics, dir, defaults)?;
+                (topics, log, logged)
+            }
+            None => Topics::parse_with_saved(files.topics, files.changes, files.lines, dir, defaults)?,
+        };
         let mut saved = SavedConfig::read(backend, dir)?;
         logged.apply_to(&mut saved);
 
-        let mut listed_ids = IdOwners::default();
-        for (name, topic) in &topics.0 {
-            listed_ids.insert(topic.id, name);
-        }
-
         let mut resolver = ConfigResolver {
             topics,
-            listed_ids,
+            listed_ids: IdOwners::default(),
             change_log,
             undo: Vec::new(),
             saved,
@@ -179,6 +182,15 @@ impl ConfigResolver {
             seemingly_tiered: BTreeSet::new(),
             latest: None,
         };
+        if let Some((topics, partitions)) = &files.known {
+            resolver.folder_ids = FolderIds::of_topics(topics, *partitions);
+            resolver.listed_ids = IdOwners::deferred();
+            return Ok(resolver);
+        }
+        for (name, topic) in &resolver.topics.0 {
+            resolver.listed_ids.insert(topic.id, name);
+        }
+
         let entries = match files.entries {
             Some(entries) => Cow::Borrowed(entries),
             None => Cow::Owned(backend.names().list_names(dir)?),
@@ -324,7 +336,7 @@ impl ConfigResolver {
     pub fn is_broker_dir(&self) -> bool {
         let identified = || self.folder_ids.iter().any(|(.., id)| id.is_some_and(|id| id != Uuid::ZERO));
         self.broker.present
-            || (identified() && self.folder_ids.topics().all(|topic| self.is_broker_topic(topic)))
+            || (self.folder_ids.topics().all(|topic| self.is_broker_topic(topic)) && identified())
     }
 
     /// Returns whether the directory belongs to a broker that keeps its metadata in ZooKeeper, and so has no metadata log.
@@ -576,7 +588,8 @@ impl ConfigResolver {
 
     /// Returns one of the [`identified_folders`](Self::identified_folders) for each topic that has `id`.
     fn folders_with(&self, id: Uuid) -> impl Iterator<Item = (&str, i32, Uuid)> {
-        let listed = self.listed_ids.of(id).filter(move |topic| self.required_id(topic) == Some(id));
+        let all = self.topics.0.iter().map(|(name, topic)| (topic.id, name.as_str()));
+        let listed = self.listed_ids.of(id, all).filter(move |topic| self.required_id(topic) == Some(id));
         let folders = self.folder_ids.with_id(id).chain(listed.map(|topic| (topic, 0)));
         folders.map(move |(topic, partition)| (topic, partition, id))
     }
@@ -633,7 +646,7 @@ impl ConfigResolver {
 
     /// Returns whether the directory has too many partitions or topics to visit them all for each change.
     pub(crate) fn is_large(&self) -> bool {
-        self.folder_ids.len().max(self.topics.0.len()) > REWRITE_MAX
+        self.folder_ids.len().max(self.topics.0.len_max()) > REWRITE_MAX
     }
 
     /// Returns the topic id in the folder of one of those partitions.

@@ -1,6 +1,6 @@
 //! The recovery point, log start offset and high watermark checkpoints of a data directory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
@@ -14,12 +14,13 @@ use super::{DirInner, LogDir};
 use crate::embedded::hooks;
 use crate::error::Result;
 use crate::files::offset_checkpoint::OffsetCheckpoint;
+use crate::files::rows::Rows;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::dir_shared::DirCheckpoints;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::cleaner_checkpoint::with_cleaner_checkpoint;
 
-pub(crate) type Offsets = BTreeMap<TopicPartition, Offset>;
+pub(crate) type Offsets = Rows<TopicPartition, Offset>;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CheckpointedOffsets {
@@ -40,8 +41,7 @@ impl CheckpointedOffsets {
 
     /// Returns the partitions whose offsets in the file `name` would be wrong for a new partition of the same name.
     fn advanced(&self, name: &str) -> Offsets {
-        let advanced = self.of(name).iter().filter(|(_, offset)| **offset > Offset::ZERO);
-        advanced.map(|(partition, offset)| (partition.clone(), *offset)).collect()
+        self.of(name).derive(|_, &offset| (offset > Offset::ZERO).then_some(offset))
     }
 
     /// Keeps only the partitions that `keep` accepts.
@@ -103,9 +103,9 @@ impl Checkpoints {
             is_durable: snapshot.is_closed(),
         });
         let offsets = CheckpointedOffsets {
-            recovery_points: files[0].file.parse(snapshot.checkpoint_bytes(RECOVERY_POINTS)?)?,
-            log_starts: files[1].file.parse(snapshot.checkpoint_bytes(LOG_STARTS)?)?,
-            high_watermarks: files[2].file.parse(snapshot.checkpoint_bytes(HIGH_WATERMARKS)?)?,
+            recovery_points: files[0].file.parse(snapshot.checkpoint_bytes(RECOVERY_POINTS)?)?.into(),
+            log_starts: files[1].file.parse(snapshot.checkpoint_bytes(LOG_STARTS)?)?.into(),
+            high_watermarks: files[2].file.parse(snapshot.checkpoint_bytes(HIGH_WATERMARKS)?)?.into(),
         };
         let mut checkpoints = Checkpoints(files);
         checkpoints.assume(&offsets);

@@ -119,6 +119,9 @@ impl DirInner {
     /// that was copied into it while it was open.
     pub(crate) fn known_partitions(&self) -> Result<Vec<TopicPartition>> {
         let _call = self.enter()?;
+        if let Some(partitions) = hooks::plain_partitions(self) {
+            return Ok(partitions);
+        }
         if hooks::knows_folders(self) { Ok(self.config.lock().partitions()) } else { self.partitions() }
     }
 
@@ -283,11 +286,11 @@ pub(super) fn is_known_name(name: &str) -> bool {
 pub(super) fn unknown_names(entries: &[Entry]) -> Vec<String> {
     let mut unknown = Vec::new();
     for entry in entries {
-        let name = entry.name.to_string_lossy().into_owned();
+        let name = entry.name.to_string_lossy();
         let partitions = || parse_dir_name(&name).is_ok_and(|(_, kind)| has_canonical_name(&name, kind));
         let known = is_known_name(&name) || (entry.kind == Kind::Dir && partitions());
         if !known {
-            unknown.push(name);
+            unknown.push(name.into_owned());
         }
     }
     unknown

@@ -351,7 +351,9 @@ impl LockedDir {
         };
         dir.is_broker_dir = is_broker_dir;
         hooks::check_dir(&dir, repair)?;
-        dir.config.lock().check_unique_ids(&dir.path)?;
+        if !hooks::has_plain_topics(&dir) {
+            dir.config.lock().check_unique_ids(&dir.path)?;
+        }
         warnings.into_iter().for_each(|warning| dir.warn(warning));
         hooks::before_changing_dir(&dir)?;
         let had_marker = entries.iter().any(|entry| entry.name == CleanShutdown::FILE_NAME);
@@ -376,7 +378,7 @@ impl LockedDir {
         let folders = dir.canonical_folders(&entries);
         drop(entries);
         dir.found_futures = folders.iter().any(|(.., kind)| *kind == DirKind::Future);
-        if dir.is_only_copy() {
+        if dir.is_only_copy() && !hooks::has_plain_topics(&dir) {
             // A crash can leave the offsets of deleted topics.
             let config = dir.config.lock();
             let exists = |topic: &str| {

@@ -13,8 +13,7 @@ use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
 use kseg_format::metadata_files::CleanShutdown;
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::internal::FileLimit;
-use kseg_io_backends::{Backend, Entry, IoError};
-use kseg_io_backends::{OpenHow, RawFile};
+use kseg_io_backends::{Backend, Entry, IoError, Kind, OpenHow, RawFile};
 use kseg_journal::Journal;
 use kseg_journal::internal::{Ending, FILE_NAMES, ending};
 
@@ -27,8 +26,7 @@ use crate::files::config::topic_changes::ChangeLog;
 use crate::files::config::topic_lines::TopicLines;
 use crate::files::config::topics_file::{Topics, manifest_sequence};
 use crate::files::dir_lock;
-use crate::files::manifest::Condition;
-use crate::files::manifest::Stored;
+use crate::files::manifest::{Condition, Overview, Stored};
 use crate::files::offset_checkpoint::CHECKPOINTS;
 use crate::inspect::read_only::new_topics::{Found, lines_after};
 use crate::kafka::config::LogConfig;
@@ -157,27 +155,33 @@ impl<Parsed> File<Parsed> {
     }
 }
 
-impl Loaded<Entry, ()> {
-    fn list(&mut self, backend: &dyn Backend, root: &Path) -> Result<bool, IoError> {
-        self.refresh(backend, root, || {
-            let mut entries = backend.names().list_names(root)?;
-            entries.sort_by(|a, b| a.name.cmp(&b.name));
-            Ok(Some(entries))
-        })
-    }
+fn sorted(mut entries: Vec<Entry>) -> Vec<Entry> {
+    entries.sort_by(|a, b| a.name.cmp(&b.name));
+    entries
+}
+
+fn may_be_partition(entry: &Entry) -> bool {
+    entry.kind == Kind::Dir && entry.name.as_encoded_bytes().last().is_some_and(u8::is_ascii_digit)
 }
 
 impl Files {
     /// Reads a locked store without its checkpoints, and opens the files that its writer continues.
     ///
-    /// Returns `None` if the names show another writer, or if the manifest and the journal show no close.
+    /// Returns `None` if the names show another writer, or if the manifest and the journal show no close. If the overview of that close
+    /// applies, it stands for the folders of the partitions.
     pub(super) fn of_closed(
         backend: &Arc<dyn Backend>,
         root: &Path,
         journal_bytes: u64,
-    ) -> Option<(Files, KeptFiles)> {
+    ) -> Option<(Files, KeptFiles, Option<Overview>)> {
         let mut files = Files { root: root.to_owned(), ..Files::default() };
-        files.listing.list(&**backend, root).ok()?;
+        let mut folders = Vec::new();
+        let list = || {
+            let mut entries = backend.names().list_names(root)?;
+            folders.extend(entries.extract_if(.., |entry| may_be_partition(entry)));
+            Ok(Some(sorted(entries)))
+        };
+        files.listing.refresh(&**backend, root, list).ok()?;
         let signs =
             [CleanShutdown::FILE_NAME, TOPIC_CHANGES, HIGH_WATERMARKS, OUTDATED_MANIFEST, OLD_RESUME_POINTS];
         if signs.iter().any(|name| files.has(name)) {
@@ -193,14 +197,21 @@ impl Files {
         files.topics.read(&**backend, root.join(TOPICS), file_limits::TOPICS).ok()?;
 
         let stored = &files.manifest().ok()?.manifest;
-        if !stored.close?.is_journal_spent {
-            return None;
-        }
+        let close = stored.close.filter(|close| close.is_journal_spent)?;
         let mark = stored.journal?;
         let journal = Journal::resume(Arc::clone(backend), root, mark, journal_bytes).ok()??;
         files.ending = Some(Ending::AtMark);
-        Some((files, KeptFiles { manifest, journal }))
+
+        let names = folders.iter().map(|folder| folder.name.as_encoded_bytes());
+        let checksum = Overview::checksum_of(crc32c::crc32c(files.topics.get().ok()??), names);
+        let overview = close.overview.filter(|overview| overview.checksum == checksum);
+        if overview.is_none() {
+            folders.extend_from_slice(files.entries().ok()?);
+            files.listing.contents = Ok(Some(Arc::new(sorted(folders))));
+        }
+        Some((files, KeptFiles { manifest, journal }, overview))
     }
+
     /// Reads the files that have changed, and returns whether there were any.
     ///
     /// A writer changes them in the opposite order: it replaces the topics before it removes their changes, and creates a folder
@@ -229,7 +240,8 @@ impl Files {
             has_changed |= file.read(backend, root.join(name), file_limits::CHECKPOINT)?;
         }
 
-        has_changed |= self.listing.list(backend, root)?;
+        has_changed |=
+            self.listing.refresh(backend, root, || Ok(Some(sorted(backend.names().list_names(root)?))))?;
 
         // A writer creates each of these two files before it removes the other. It can do so between a stamp and its read.
         let is_listed = self.has(OUTDATED_MANIFEST) || self.has(MANIFEST);

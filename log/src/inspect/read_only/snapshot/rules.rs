@@ -22,6 +22,7 @@ use crate::files::config::topics_file::{Topic, Topics, is_altered};
 use crate::files::legacy::{self, Sealed};
 use crate::files::manifest::Condition::{Absent, Cleared, Current, Lost, Older, Visited};
 use crate::files::manifest::{Close, Manifest, PartitionClaim, Stored, TopicClaim, Visitor};
+use crate::files::rows::Rows;
 use crate::kafka::config::is_broker_dir;
 use crate::kafka::topic_name::{DirKind, check_topic_name, parse_dir_name};
 use crate::own_files::{
@@ -92,6 +93,7 @@ pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {
         may_have_had_journal: is_store && is_lost && !has_marker,
         infers: false,
         left_over_folders: Arc::default(),
+        overview: None,
     })
 }
 
@@ -152,7 +154,7 @@ fn convert(files: &Files, sealed: Sealed<'_>, manifest: &mut Manifest) {
         sealed.close().map(|marker| Close { broker_epoch: marker.broker_epoch, ..Close::default() });
 }
 
-static NO_TOPICS: Topics = Topics(BTreeMap::new());
+static NO_TOPICS: Topics = Topics(Rows::new());
 
 /// Returns the registered topics, or none if a file is malformed. Other checks report that.
 pub(super) fn valid_topics(files: &Files) -> Result<&Topics> {
