@@ -116,10 +116,11 @@ pub(crate) fn note_backlog(log: &Inner, bytes: u64, deferred: &mut Deferred) {
 /// Removes a point that a truncation has passed. This must succeed before the next append reuses its offsets.
 pub(crate) fn lower_resume_point(log: &Inner) -> Result<()> {
     let marks = log.marks();
-    let found = if marks.truncations > 0 { log.resume_key()? } else { None };
-    let Some((store, key)) = found else { return Ok(()) };
+    let Some(shared) = log.shared.as_ref().filter(|_| marks.truncations > 0) else { return Ok(()) };
 
-    let _changing = store.resume.changing.lock();
+    // A checkpoint that has checked its point may not have recorded it yet, even as the first one.
+    let _changing = shared.store.resume.changing.lock();
+    let Some((store, key)) = log.resume_key()? else { return Ok(()) };
     if store.resume_entry(key).point.is_none_or(|point| point.segment.next_offset <= marks.log_end.offset) {
         return Ok(());
     }
