@@ -319,6 +319,27 @@ fn a_topic_whose_entry_is_lost_with_the_manifest_is_named() {
 }
 
 #[test]
+fn a_store_whose_only_entry_is_lost_is_not_taken_for_a_broker_s() {
+    let disk = closed();
+    let store = reopen(&disk);
+    store.topics().iter().for_each(|name| store.delete_topic(name).unwrap());
+    store.close().unwrap();
+    let empty = read(&disk, "/data/kseg-topics.json");
+
+    let store = reopen(&disk);
+    store.topic("later").unwrap().append(Record::new("kept")).unwrap().wait().unwrap();
+    store.close().unwrap();
+    disk.names().write("/data/kseg-topics.json".as_ref(), &empty, true).unwrap();
+    assert!(disk.names().remove(MANIFEST.as_ref()).unwrap());
+
+    let store = reopen(&disk);
+
+    let warnings = &store.recovery().warnings;
+    assert!(warnings.iter().any(|warning| warning.starts_with("topic later has no entry")), "{warnings:?}");
+    assert_eq!(store.topic("later").unwrap().partition(0).unwrap().end_offset(), 1);
+}
+
+#[test]
 fn a_lost_segment_that_the_manifest_lacks_is_not_taken_for_compacted() {
     with_fixed_schedule(|| {
         let disk = Arc::new(PowerLoss::new());

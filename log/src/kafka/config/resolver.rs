@@ -31,7 +31,7 @@ use crate::files::config::topics_file::{TOPICS, Topic, Topics};
 use crate::kafka::topic_name::{
     CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, is_canonical, parse_dir_name, standalone_partition,
 };
-use crate::own_files::{STATE, TOPIC_CHANGES, parent_of};
+use crate::own_files::{STATE, STORE_ID, TOPIC_CHANGES, parent_of};
 
 /// The topic configuration of a data directory, merged from the sources listed in [`ConfigOrigin`].
 ///
@@ -65,6 +65,8 @@ pub struct ConfigResolver {
     /// Whether `saved` has values from another directory that the files lack.
     pub(crate) has_shared_values: bool,
     broker: BrokerSources,
+    /// Whether the listing has shown a store's id next to `kseg-topics.json`. Folders without entries then do not indicate a broker.
+    has_store_files: bool,
     /// Defaults passed by the caller since the directory was opened.
     defaults: Settings,
     overrides: Settings,
@@ -174,6 +176,7 @@ impl ConfigResolver {
             undo_saved: SavedChange::default(),
             has_shared_values: false,
             broker: BrokerSources::read(backend, dir, files.has_broker_files, sources)?,
+            has_store_files: false,
             defaults: defaults.explicit_settings(),
             overrides: sources.overrides.clone(),
             folder_settings: BTreeMap::new(),
@@ -195,12 +198,14 @@ impl ConfigResolver {
             Some(entries) => Cow::Borrowed(entries),
             None => Cow::Owned(backend.names().list_names(dir)?),
         };
+        resolver.has_store_files =
+            files.topics.is_some() && entries.iter().any(|entry| entry.name == STORE_ID);
         if entries.iter().any(|entry| entry.name == STATE) {
             // The tool treats the folder of a standalone log as the directory of that log alone.
             let name = dir.file_name().unwrap_or_default();
             let named = parse_dir_name(&name.to_string_lossy()).map(|(partition, _)| partition);
             let partition = named.unwrap_or_else(|_| standalone_partition(name));
-            resolver.read_folder_settings(backend, dir, &partition);
+            resolver.read_folder_settings(backend, dir, &partition)?;
             resolver.set_folder_id(&partition, None);
         }
 
@@ -219,7 +224,7 @@ impl ConfigResolver {
 
             let known = known_id(&partition).filter(|&id| resolver.listed_id(&partition.topic) == Some(id));
             if known.is_none() || resolver.saved.has_folder_settings {
-                resolver.read_folder_settings(backend, &folder, &partition);
+                resolver.read_folder_settings(backend, &folder, &partition)?;
             }
             if known.is_some() {
                 resolver.set_folder_id(&partition, known);
@@ -237,19 +242,31 @@ impl ConfigResolver {
     }
 
     /// Reads the settings that a log has saved in `folder`. If they are unreadable, nothing removes its records.
-    fn read_folder_settings(&mut self, backend: &dyn Backend, folder: &Path, partition: &TopicPartition) {
+    ///
+    /// Fails at a limit of the process, which says nothing about the file.
+    fn read_folder_settings(
+        &mut self,
+        backend: &dyn Backend,
+        folder: &Path,
+        partition: &TopicPartition,
+    ) -> Result<()> {
         // A broker's settings replace those from before it adopted the directory.
         if self.broker.present {
-            return;
+            return Ok(());
         }
 
-        let settings = folder_settings::read(backend, folder).unwrap_or_else(|error| {
-            self.broker.warnings.push(format!("the settings of {partition} are unknown: {error}"));
-            Settings::from([(POLICY.to_owned(), String::new())])
-        });
+        let settings = match folder_settings::read(backend, folder) {
+            Ok(settings) => settings,
+            Err(Error::Io(error)) if error.is_resource_limit() => return Err(error.into()),
+            Err(error) => {
+                self.broker.warnings.push(format!("the settings of {partition} are unknown: {error}"));
+                Settings::from([(POLICY.to_owned(), String::new())])
+            }
+        };
         if !settings.is_empty() {
             self.folder_settings.insert(partition.clone(), settings);
         }
+        Ok(())
     }
 
     fn find_tiered(&mut self, backend: &dyn Backend, dir: &Path) {
@@ -335,8 +352,8 @@ impl ConfigResolver {
     /// Returns whether the directory has a broker's files, or holds only a broker's topics.
     pub fn is_broker_dir(&self) -> bool {
         let identified = || self.folder_ids.iter().any(|(.., id)| id.is_some_and(|id| id != Uuid::ZERO));
-        self.broker.present
-            || (self.folder_ids.topics().all(|topic| self.is_broker_topic(topic)) && identified())
+        let has_only_foreign = || self.folder_ids.topics().all(|topic| self.is_broker_topic(topic));
+        self.broker.present || (!self.has_store_files && has_only_foreign() && identified())
     }
 
     /// Returns whether the directory belongs to a broker that keeps its metadata in ZooKeeper, and so has no metadata log.

@@ -57,6 +57,36 @@ fn a_transaction_after_a_roll_reports_a_lack_of_descriptors() {
 }
 
 #[test]
+fn a_lack_of_descriptors_during_an_open_does_not_end_retention() {
+    simulated(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(&disk);
+        store.topic_with("jobs", TopicConfig::new().retention(DAY)).unwrap();
+        let expired = Record::new("job").timestamp(std::time::UNIX_EPOCH);
+        first(&store, "jobs").append(expired).unwrap().wait().unwrap();
+        store.flush_to_segments().unwrap();
+
+        for point in 0.. {
+            let count = Arc::new(AtomicU64::new(0));
+            let faulty = short_of_descriptors(killed(&disk), count.clone(), point..point + 1);
+            let opened = builder(faulty.clone()).open(ROOT);
+            count.store(point + 1, Ordering::Relaxed);
+
+            match opened {
+                Ok(store) => {
+                    store.run_maintenance().unwrap();
+                    assert_eq!(first(&store, "jobs").start_offset(), 1, "point {point}");
+                }
+                Err(error) => assert_eq!(error.kind(), ErrorKind::ProcessLimit, "point {point}: {error}"),
+            }
+            if faulty.fired() == 0 {
+                break;
+            }
+        }
+    });
+}
+
+#[test]
 fn a_lack_of_descriptors_hides_no_journalled_record_from_a_reader() {
     simulated(|| {
         let disk = Arc::new(PowerLoss::new());
