@@ -5,9 +5,7 @@ use std::path::PathBuf;
 
 use kseg_io_backends::{Verdict, flush_all};
 
-#[cfg(doc)]
-use crate::error::Error;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::eviction::Evict;
 use crate::file_names::{FileKind, Suffix, file_name};
 use crate::indexes::Indexes;
@@ -172,7 +170,7 @@ impl Segment {
     /// Returns whether this is a sealed segment that has open files and has not been used since the previous
     /// call.
     ///
-    /// If so, it also syncs the indexes, so that the caller can release the files with [`rest`](Self::rest).
+    /// If so, it also writes and syncs the indexes, so that the caller can release the files with [`rest`](Self::rest).
     ///
     /// # Errors
     /// [`Error::Io`] if the sync fails.
@@ -187,6 +185,13 @@ impl Segment {
             return Ok(false);
         }
         if indexes.offset.has_changed() || indexes.time.has_changed() {
+            // A rebuild on a full disk leaves its entries in memory.
+            match indexes.write() {
+                Err(error) if error.has_verdict(Verdict::NoSpace) => return Ok(false),
+                // The next use rebuilds a file that another program has changed.
+                Err(Error::Index { .. }) => {}
+                written => written?,
+            }
             indexes.sync()?;
         }
         Ok(true)

@@ -446,17 +446,23 @@ impl<K: Kind> LazyIndex<K> {
         IndexEnd { entries: (used / K::ENTRY_LEN) as u32, checksum: crc32c_append(0, &last) }
     }
 
-    /// Returns whether the file has the entries up to `end`, judging by the last one.
+    /// Returns whether the file has the entries up to `end`, judging by their last block. A close may have left that unsynced.
     pub(crate) fn has(&self, end: IndexEnd) -> Result<bool> {
-        let len = u64::from(end.entries) * K::ENTRY_LEN as u64;
-        if self.file_len()?.is_none_or(|found| found < len) {
+        let len = end.entries as usize * K::ENTRY_LEN;
+        if self.file_len()?.is_none_or(|found| found < len as u64) {
             return Ok(false);
         }
+        if len == 0 {
+            return Ok(true);
+        }
 
-        let Some(at) = len.checked_sub(K::ENTRY_LEN as u64) else { return Ok(true) };
-        let mut last = vec![0; K::ENTRY_LEN];
-        self.open_file(OpenHow::Read)?.read_at(&mut last, at)?;
-        Ok(crc32c_append(0, &last) == end.checksum)
+        let range = last_block(len);
+        let mut block = vec![0; range.len()];
+        self.open_file(OpenHow::Read)?.read_at(&mut block, range.start as u64)?;
+
+        let (earlier, last) = block.split_at(block.len() - K::ENTRY_LEN);
+        let has_hole = earlier.chunks(K::ENTRY_LEN).any(|entry| entry.iter().all(|&byte| byte == 0));
+        Ok(!has_hole && crc32c_append(0, last) == end.checksum)
     }
 
     fn open_file(&self, how: OpenHow) -> Result<Arc<dyn RawFile>> {

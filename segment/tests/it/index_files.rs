@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::Offset;
+use kseg_format::{LeaderEpoch, Offset};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered, PowerLoss};
 use kseg_segment::{Error, FileKind, Segment, SegmentConfig};
 
@@ -238,6 +238,44 @@ fn lost_index_is_rebuilt_in_memory_on_a_full_disk() {
 
     let segment = reopen(disk, 0, config(0, 1 << 20));
     assert_eq!(at_time(&segment, 500, 0), Some((500, 500)));
+}
+
+#[test]
+fn index_that_was_rebuilt_on_a_full_disk_is_written_before_a_rest() {
+    let faulty = Arc::new(Faulty::new(disk("std")));
+    filled(faulty.clone()).close().expect("closed");
+    overwrite(&*faulty, 0, FileKind::TimeIndex, &[]);
+    for call in [Call::Write, Call::WriteFile] {
+        faulty.inject(Fault::on(call).role("timeindex").always().error(Fault::ENOSPC));
+    }
+
+    let segment =
+        reopen(faulty.clone(), 0, SegmentConfig { requires_index_files: true, ..config(0, 1 << 20) });
+    assert_eq!(at_time(&segment, 500, 0), Some((500, 500)));
+    let becomes_idle = || (0..2).any(|_| segment.is_idle().expect("no error"));
+    assert!(!becomes_idle());
+
+    faulty.clear();
+    assert!(becomes_idle() && segment.rest());
+    assert!(files(&*faulty) == expected_files(BATCHES));
+}
+
+#[test]
+fn resume_point_is_refused_after_a_hole_in_the_last_block() {
+    let backend = memory();
+    let segment = filled(backend.clone());
+    let point = segment.resume_point().expect("readable").expect("a point");
+    segment.close().expect("closed");
+    let epoch = Some(LeaderEpoch::new(i32::MAX));
+    let can_resume =
+        || reopen(backend.clone(), 0, config(0, 1 << 20)).can_resume(&point, epoch).expect("readable");
+    assert!(can_resume());
+
+    for ((kind, intact), entry_len) in KINDS.into_iter().zip(files(&*backend)).zip([8, 12]) {
+        overwrite(&*backend, 0, kind, &patched(&intact, intact.len() - 5 * entry_len, &vec![0; entry_len]));
+        assert!(!can_resume(), "{kind:?}");
+        overwrite(&*backend, 0, kind, &intact);
+    }
 }
 
 #[test]

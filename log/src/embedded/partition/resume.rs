@@ -1,7 +1,7 @@
 //! The resume point of one log: taking it, using it in a recovery, and removing it after a truncation.
 //!
-//! - A resume point is stored only after its batches, indexes, producer snapshot and recovery point. A truncation below it
-//!   removes it first.
+//! - A resume point is stored only after its batches, indexes, producer snapshot and recovery point. A short close does not sync the last
+//!   block of an index. A truncation below a point removes it first.
 //! - Resume points are rarer than checkpoints of the journal. Each costs two more syncs per partition.
 //!
 //! Recovery scans the whole segment instead in these cases, which cover a broker, a repair or an earlier release that changed it:
@@ -9,7 +9,7 @@
 //! - The manifest is missing or damaged, or has no point for the topic id in the partition's folder.
 //! - The point is above the checkpointed recovery point, or in another segment.
 //! - The header of the last batch before the point differs, or has a leader epoch that the epoch file lacks.
-//! - An index is too short or has another last entry at the point, or the transaction index is invalid.
+//! - An index is too short, has another last entry at the point or a hole shortly before it, or the transaction index is invalid.
 
 use std::sync::Arc;
 
