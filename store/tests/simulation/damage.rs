@@ -31,6 +31,7 @@ use crate::run::{ROOT, Run};
 /// The length of a topic id as text.
 const ID_LEN: usize = 22;
 
+pub(crate) const POSITIONS_TOPIC: &str = "__kseg_positions";
 pub(crate) const POSITIONS_FOLDER: &str = "__kseg_positions-0";
 
 #[derive(Clone, Debug)]
@@ -231,11 +232,7 @@ impl Run {
 
     /// Returns the names of all topics that the store can have.
     pub(crate) fn topic_names(&self) -> impl Iterator<Item = &'static str> {
-        self.config
-            .topics
-            .iter()
-            .map(|topic| topic.name)
-            .chain([IDLE, POSITIONS_FOLDER.trim_end_matches("-0")])
+        self.config.topics.iter().map(|topic| topic.name).chain([IDLE, POSITIONS_TOPIC])
     }
 
     /// Notes the topics whose entry only a damaged journal had.
@@ -351,7 +348,7 @@ impl Run {
             found.or_else(|| {
                 match self.oracle.get().topic_ids().find(|(known, ..)| *known == id.to_string()) {
                     Some((_, name, exists)) => exists.then(|| name.to_owned()),
-                    None => (!has_positions).then(|| POSITIONS_FOLDER.trim_end_matches("-0").to_owned()),
+                    None => (!has_positions).then(|| POSITIONS_TOPIC.to_owned()),
                 }
             })
         };

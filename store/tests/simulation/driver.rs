@@ -6,11 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::expected::Symptom;
 use fastrand::Rng;
+use kseg_io_backends::Loss;
 use kseg_io_backends::internal::env;
 use kseg_io_backends::internal::env::simulation::block_on;
 use kseg_io_backends::internal::env::{JoinHandle, simulation};
+use kseg_log::internal::inspect::DirSnapshot;
 use kseg_repair::{Repair, StepKind};
 use kseg_store::{Error, ErrorKind, Store, TopicConfig};
 
@@ -19,6 +20,7 @@ use crate::campaign::panic_message;
 use crate::coverage::RarePath;
 use crate::damage::Target;
 use crate::excuses::Excuse;
+use crate::expected::Symptom;
 use crate::moments::Moment;
 use crate::plan::{Action, Choose, DAY, HOUR, Operator, Plan, Step, Stop, Trouble};
 use crate::reads::view_store;
@@ -384,16 +386,21 @@ impl Driver {
         run.oracle.get().end_calls();
         run.host.get().crashes += u32::from(!self.is_closed);
 
+        let mut is_closed = self.is_closed;
         if run.host.get().writer.loses_power {
             run.disk().cut_at(0);
             run.wait_for_tools();
             run.forget_copies();
             run.reboot(&mut self.rng);
-        } else if self.is_closed {
+
+            // The record of a close is not synced.
+            let files = || DirSnapshot::read(&run.disk().after(Loss::Nothing), Path::new(ROOT));
+            is_closed = is_closed && files().is_ok_and(|files| files.is_closed());
+        } else if is_closed {
             run.oracle.get().note_clean_shutdown();
             run.repeat_copy(&mut self.rng);
         }
-        run.mix_moments(&mut self.earlier, self.is_closed, &mut self.rng);
+        run.mix_moments(&mut self.earlier, is_closed, &mut self.rng);
     }
 }
 

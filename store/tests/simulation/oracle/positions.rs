@@ -3,6 +3,7 @@
 use kseg_store::PositionLoss;
 
 use super::{CONSUMERS, Oracle, Place, Tick, UNKNOWN_POSITION};
+use crate::damage::POSITIONS_TOPIC;
 use crate::excuses::Excuse;
 use crate::expected::Symptom;
 use crate::run::{Checked, require};
@@ -54,8 +55,13 @@ impl Oracle {
                 .excused
                 .allows(Excuse::OutsideReaderLacksReports, self.is_outside && (is_earlier || has_moved_back))
             || self.excused.allows(Excuse::UnclaimedPosition, self.may_lack_claims && is_earlier);
+        let is_rewound = is_reported && found.is_some_and(|found| found <= partition.checked_start);
+        let symptom = match has_moved_back {
+            true => Some(Symptom::PositionMovedBackUnreported),
+            false => is_rewound.then_some(Symptom::EntryIsLost(POSITIONS_TOPIC)),
+        };
         require!(
-            Positions => has_moved_back.then_some(Symptom::PositionMovedBackUnreported),
+            Positions => symptom,
             is_allowed,
             "{place}: expected position {name} in {allowed:?}, found {found:?}"
         );
