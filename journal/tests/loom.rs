@@ -107,17 +107,26 @@ fn close_waits_for_a_running_commit() {
     });
 }
 
+/// Checks that no checkpoint writes to the journal once `end` has returned.
+fn end_during_a_checkpoint(world: &Arc<World>, end: fn(&Journal)) {
+    world.commit(1).unwrap();
+    let other = spawn(world, |world| world.checkpoint());
+    end(&world.journal);
+
+    let calls = world.disk.calls();
+    assert!(matches!(other.join().unwrap(), Ok(()) | Err(Error::Closed)));
+    assert_eq!(world.disk.calls(), calls, "a closed journal was written");
+    world.assert_durable(1);
+}
+
 #[test]
 fn close_waits_for_a_running_checkpoint() {
-    model(4, |world| {
-        world.commit(1).unwrap();
-        let other = spawn(world, |world| world.checkpoint());
-        world.journal.close();
-        let calls = world.disk.calls();
-        assert!(matches!(other.join().unwrap(), Ok(()) | Err(Error::Closed)));
-        assert_eq!(world.disk.calls(), calls, "a closed journal was written");
-        world.assert_durable(1);
-    });
+    model(4, |world| end_during_a_checkpoint(world, Journal::close));
+}
+
+#[test]
+fn stop_waits_for_a_running_checkpoint() {
+    model(4, |world| end_during_a_checkpoint(world, Journal::stop));
 }
 
 #[test]

@@ -175,9 +175,16 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "close-ignores-checkpoint",
         file: "journal/src/journal.rs",
+        find: "let lock = self.checkpointing.lock().take();",
+        replace: "let lock = if $ON { None } else { self.checkpointing.lock().take() };",
+        model: "close_waits_for_a_running_checkpoint",
+    },
+    Fault {
+        name: "stop-ignores-checkpoint",
+        file: "journal/src/journal.rs",
         find: "drop(self.checkpointing.lock().take());",
         replace: "if !$ON { $OLD }",
-        model: "close_waits_for_a_running_checkpoint",
+        model: "stop_waits_for_a_running_checkpoint",
     },
     Fault {
         name: "untouched-after-flush",
