@@ -60,7 +60,7 @@ impl<K, V> Rows<K, V> {
     }
 
     fn unparsed(&self) -> Option<&Stored<K, V>> {
-        self.stored.as_ref().filter(|_| self.all.get().is_none())
+        if self.all.get().is_some() { None } else { self.stored.as_ref() }
     }
 }
 

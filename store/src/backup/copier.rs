@@ -384,9 +384,9 @@ impl<'a> Copier<'a> {
         // An archive recognizes its store by the id, even if they no longer share a topic.
         let store = source.ensure_id()?;
         let is_archived = !requests.is_empty() || partitions.values().any(|copy| copy.offloaded);
-        files.extend(
-            store.as_ref().filter(|_| is_archived).map(|id| (STORE_ID, format!("{id}\n").into_bytes())),
-        );
+        if is_archived && let Some(id) = &store {
+            files.push((STORE_ID, format!("{id}\n").into_bytes()));
+        }
         unsynced
             .extend(files.into_iter().map(|(name, contents)| (target.staging.join(name), Some(contents))));
         let mut folders = Vec::new();

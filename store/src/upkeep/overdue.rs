@@ -89,7 +89,7 @@ fn managed_topics(catalog: &Catalog) -> Vec<(String, i32, LogConfig)> {
 /// Returns the facts that spare the next run a visit to each topic. Call it when the store closes.
 pub(crate) fn upkeep(catalog: &Catalog) -> Upkeep {
     let has_outgrown = catalog.topics().iter().any(|topic| topic.was_tiny && !topic.is_tiny());
-    if let Some(stored) = catalog.dir.upkeep().filter(|_| !has_outgrown) {
+    if !has_outgrown && let Some(stored) = catalog.dir.upkeep() {
         return stored;
     }
 

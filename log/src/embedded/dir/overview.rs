@@ -18,7 +18,9 @@ use crate::kafka::dir::DirInner;
 impl DirInner {
     /// Returns the overview of the last close, if it applied at the open and this run has only appended.
     pub(crate) fn overview(&self) -> Option<Overview> {
-        self.store.overview.filter(|_| self.shared.store.manifest.has_only_extended())
+        let overview = self.store.overview?;
+        let has_only_appended = self.shared.store.manifest.has_only_extended();
+        has_only_appended.then_some(overview)
     }
 
     /// Returns the result of `describe` for each topic and its partitions. Call it while the [`overview`](Self::overview) applies.

@@ -116,7 +116,10 @@ pub(crate) fn note_backlog(log: &Inner, bytes: u64, deferred: &mut Deferred) {
 /// Removes a point that a truncation has passed. This must succeed before the next append reuses its offsets.
 pub(crate) fn lower_resume_point(log: &Inner) -> Result<()> {
     let marks = log.marks();
-    let Some(shared) = log.shared.as_ref().filter(|_| marks.truncations > 0) else { return Ok(()) };
+    if marks.truncations == 0 {
+        return Ok(());
+    }
+    let Some(shared) = &log.shared else { return Ok(()) };
 
     // A checkpoint that has checked its point may not have recorded it yet, even as the first one.
     let _changing = shared.store.resume.changing.lock();

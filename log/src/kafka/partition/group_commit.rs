@@ -89,8 +89,8 @@ impl Refusal {
     }
 
     fn of_flush(error: &Error) -> Arc<Self> {
-        let is_usable = ErrorClass::of(error) != ErrorClass::ReopenRequired;
-        let failed_call = error.io().filter(|_| is_usable).map(copy_of);
+        let must_reopen = ErrorClass::of(error) == ErrorClass::ReopenRequired;
+        let failed_call = if must_reopen { None } else { error.io().map(copy_of) };
         Arc::new(Refusal { message: error.to_string(), failed_call })
     }
 }

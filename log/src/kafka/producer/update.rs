@@ -325,7 +325,7 @@ impl WorkingCopy {
             // A new epoch starts at sequence 0. A producer with no known epoch may start at any sequence.
             return if first == 0 || known == -1 { Ok(()) } else { error(0) };
         }
-        let committed = self.committed_last_sequence.filter(|_| epoch == self.committed_epoch);
+        let committed = if epoch == self.committed_epoch { self.committed_last_sequence } else { None };
         let last = self.entry.raw_last_sequence().or(committed).unwrap_or(-1);
         if self.committed_epoch == -1 || Sequence::new(last).is_followed_by(Sequence::new(first)) {
             return Ok(());
