@@ -34,7 +34,8 @@ use crate::kafka::partition::marks::Marks;
 
 /// The owner of a log's record. It has a method for each event, which takes that log.
 pub(crate) struct Recorder {
-    state: Option<StateFile>,
+    /// Boxed, because most partitions of a directory have none.
+    state: Option<Box<StateFile>>,
     start: StartFile,
     claim: Option<hooks::Claim>,
     is_standalone: bool,
@@ -54,7 +55,7 @@ impl Recorder {
         let state = state.map(|stored| {
             // A data directory continues the evidence of a standalone log until its manifest has a claim, but does not start it.
             let is_needed = dir.is_none() || (stored.complete_from.is_some() && !is_claimed);
-            StateFile::new(stored, state_file, mode.protect_durable && is_needed)
+            Box::new(StateFile::new(stored, state_file, mode.protect_durable && is_needed))
         });
         let is_standalone = dir.is_none() && state.as_ref().is_some_and(|state| state.is_evidence);
         Recorder { state, start, claim: dir.and_then(hooks::Claim::new), is_standalone }
@@ -91,7 +92,7 @@ impl Recorder {
     }
 
     fn evidence(&self) -> Option<&StateFile> {
-        self.state.as_ref().filter(|state| state.is_evidence)
+        self.state.as_deref().filter(|state| state.is_evidence)
     }
 
     /// Records a loaded log, whose segments reach each other from `complete_from` on.

@@ -121,7 +121,7 @@ impl StateFile {
         log.background_errors.note("checkpoint", written);
         if needs_task && let Some(log) = owner.upgrade() {
             let task = log.timed_task(|log| {
-                let synced = log.recorder.state.as_ref().map_or(Ok(()), StateFile::sync);
+                let synced = log.recorder.state.as_deref().map_or(Ok(()), StateFile::sync);
                 log.background_errors.note("checkpoint", synced);
             });
             log.scheduler.schedule("sync-checkpoint", SYNC_DELAY_MS, Box::new(move || _ = task()));
