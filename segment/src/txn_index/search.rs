@@ -53,11 +53,15 @@ impl Segment {
             return Ok(None);
         }
 
+        let mut buffer = [0; (CHUNK_ENTRIES * ENTRY_LEN) as usize];
+        let mut read =
+            |first, count| read_entries(&*file, first, &mut buffer[..(count * ENTRY_LEN) as usize]);
+
         let mut candidates = 0..count;
         while candidates.end - candidates.start > CHUNK_ENTRIES / 2 {
             let middle = candidates.start.midpoint(candidates.end);
             // With two entries, one damaged offset cannot mislead the search.
-            let Some(pair) = read_entries(&*file, middle, 2)? else { return Ok(None) };
+            let Some(pair) = read(middle, 2)? else { return Ok(None) };
             if pair.iter().all(|entry| entry.last_offset < from) {
                 candidates.start = middle;
             } else {
@@ -67,7 +71,7 @@ impl Segment {
 
         let mut entries = Vec::new();
         for first in (candidates.start..count).step_by(CHUNK_ENTRIES as usize) {
-            let Some(chunk) = read_entries(&*file, first, CHUNK_ENTRIES.min(count - first))? else {
+            let Some(chunk) = read(first, CHUNK_ENTRIES.min(count - first))? else {
                 return Ok(None);
             };
             entries.extend(chunk);
@@ -79,10 +83,8 @@ impl Segment {
     }
 }
 
-/// Reads `count` entries from the `first` on. Returns `None` if one is missing or invalid.
-fn read_entries(file: &dyn RawFile, first: u64, count: u64) -> Result<Option<Vec<AbortedTransaction>>> {
-    let mut buffer = [0; (CHUNK_ENTRIES * ENTRY_LEN) as usize];
-    let bytes = &mut buffer[..(count * ENTRY_LEN) as usize];
+/// Reads as many entries as `bytes` holds, from the `first` on. Returns `None` if one is missing or invalid.
+fn read_entries(file: &dyn RawFile, first: u64, bytes: &mut [u8]) -> Result<Option<Vec<AbortedTransaction>>> {
     if file.read_at(bytes, first * ENTRY_LEN)? < bytes.len() {
         return Ok(None);
     }
