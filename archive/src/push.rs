@@ -132,7 +132,8 @@ impl Pusher {
     ///
     /// The directory is only read, and its writer may be running. A running broker's records count as committed once they
     /// are below its checkpointed high watermark, which takes up to five seconds. After an error or a crash, the archive
-    /// holds the previous upload or this one.
+    /// holds the previous upload or this one. After a long upload, the previous one can also have the new topics: a restore
+    /// creates them empty, and names the records that it leaves out.
     ///
     /// A partition that keeps failing is left out. The others are committed, and the call then returns its error.
     ///

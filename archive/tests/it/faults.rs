@@ -50,7 +50,11 @@ fn a_fault_at_any_request_of_a_multipart_upload_loses_nothing() {
     let fixture = Fixture::new();
     let dir = fixture.path("data");
     let base = Client::default();
-    let previous = fixture.change(view);
+    // A slow upload records its progress, which would add a new topic to the previous state.
+    let previous = fixture.change(|store| {
+        store.topic("large").unwrap();
+        view(store)
+    });
     base.archive().push(&dir).unwrap();
 
     let new = fixture.change(|store| {
