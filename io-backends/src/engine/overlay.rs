@@ -485,7 +485,9 @@ impl Namespace for Names {
     }
 
     fn is_locked(&self, path: &Path) -> bool {
-        self.0.below.names().is_locked(path)
+        // A file with new contents is no longer the one that another process has locked.
+        let is_replaced = matches!(self.0.above.names().stat(&plain(path)), Ok(Some(stat)) if stat.len > 0);
+        !is_replaced && self.0.below.names().is_locked(path)
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError> {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Overlay, PowerLoss};
 use kseg_log::LogDirOptions;
@@ -10,7 +10,7 @@ use kseg_log::internal::store::open_preview;
 use kseg_repair::{Problem, Repair, Severity, StepKind, Verifier};
 use kseg_store::{ErrorKind, Record, Result, Store, TopicConfig};
 
-use crate::topics::{builder, first, offsets};
+use crate::topics::{append, builder, first, offsets};
 
 fn open(disk: &Arc<PowerLoss>) -> Store {
     builder(disk.clone()).open("/data").unwrap()
@@ -319,4 +319,39 @@ fn a_preview_takes_no_new_topic_for_that_of_a_broker() {
             break;
         }
     }
+}
+
+#[test]
+fn a_preview_reports_no_damage_while_a_killed_store_restarts() {
+    let (disk, _store) = with_new_topics();
+    let preview =
+        |backend| open_preview("/data".as_ref(), LogDirOptions::new(Arc::new(Overlay::new(backend))));
+
+    // The whole restart happens between two calls of the preview.
+    for nth in 0.. {
+        let killed = Arc::new(disk.after(Loss::Nothing));
+        let (restarting, writer) = (killed.clone(), OnceLock::new());
+        let (faulty, calls) = interrupted(&killed, nth, move || {
+            let store = writer.get_or_init(|| open(&restarting));
+            append(&first(store, "old", TopicConfig::new()), 0);
+        });
+
+        preview(faulty).unwrap_or_else(|error| panic!("call {nth} of the preview: {error}"));
+        if calls.load(Relaxed) <= nth {
+            break;
+        }
+    }
+
+    // The whole preview happens between two calls of the restart.
+    let killed = Arc::new(disk.after(Loss::Nothing));
+    let (previewed, errors) = (killed.clone(), Arc::new(Mutex::new(Vec::new())));
+    let found = errors.clone();
+    let faulty = Faulty::with_rule(killed, move |call, path, _| {
+        if let Err(error) = preview(Arc::new(Faulty::new(previewed.clone()))) {
+            found.lock().unwrap().push(format!("before {call:?} of {}: {error}", path.display()));
+        }
+        None
+    });
+    let _restarted = builder(Arc::new(faulty)).open("/data").unwrap();
+    assert_eq!(*errors.lock().unwrap(), [""; 0]);
 }

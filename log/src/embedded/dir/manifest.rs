@@ -17,7 +17,7 @@ use crate::embedded::journal::claim::After;
 use crate::error::{Error, Result};
 use crate::files::config::topic_lines::TopicLines;
 use crate::files::legacy;
-use crate::files::manifest::{Change, Manifest, ManifestWriter, PartitionClaim, TopicClaim};
+use crate::files::manifest::{Change, Manifest, ManifestWriter, PartitionClaim, Stored, TopicClaim};
 use crate::files::parked;
 use crate::inspect::read_only::journal::PendingFile;
 use crate::inspect::read_only::losses::{self, Loss, LossKind, REMEDY};
@@ -36,9 +36,7 @@ impl LogDir {
         // The files show that no journal is lost if the manifest is.
         let needs_files = stored.manifest.is_store && kseg_journal::exists(&**backend, root)?;
 
-        if stored.manifest.journal.is_some() {
-            ManifestWriter::new(backend.clone(), root, stored, false).withdraw(Change::Journal(None))?;
-        }
+        withdraw_journal_claim(backend, root, stored)?;
         kseg_journal::remove(&**backend, root)?;
 
         if needs_files {
@@ -46,6 +44,14 @@ impl LogDir {
         }
         Ok(())
     }
+}
+
+/// Removes the claim to a journal from the `stored` manifest in `root`.
+pub(super) fn withdraw_journal_claim(backend: &Arc<dyn Backend>, root: &Path, stored: Stored) -> Result<()> {
+    if stored.manifest.journal.is_some() {
+        ManifestWriter::new(backend.clone(), root, stored, false).withdraw(Change::Journal(None))?;
+    }
+    Ok(())
 }
 
 impl DirInner {

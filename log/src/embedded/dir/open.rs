@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::manifest::claim_topics;
+use super::manifest::{claim_topics, withdraw_journal_claim};
 use crate::kafka::dir::open::LockedDir;
 use kseg_format::Offset;
 use kseg_format::checkpoint::checkpoint_files::HIGH_WATERMARKS;
@@ -97,7 +97,7 @@ impl LogDir {
             return Err(loss.into());
         }
         let earlier = BTreeSet::from_iter(snapshot.folders()?.into_iter().map(|one| one.partition.topic));
-        LogDir::forget_journal(&options.backend, path)?;
+        detach_from_writer(&options.backend, path)?;
 
         let locked = LogDir::prepare_protected(path, options)?;
         let dir = &locked.0;
@@ -125,6 +125,24 @@ impl LogDir {
         locked.check_standalone_logs_are_closed()?;
         Ok(locked)
     }
+}
+
+/// Gives a preview its own manifest and an empty journal. It never opens the journal, which a writer may be replacing.
+fn detach_from_writer(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
+    let names = backend.names();
+    if let Some(manifest) = names.read(&root.join(MANIFEST), u64::MAX)? {
+        names.replace(&root.join(MANIFEST), &manifest)?;
+    }
+
+    let stored = DirSnapshot::read(&**backend, root)?.stored;
+    for (name, empty) in kseg_journal::internal::empty_files() {
+        if stored.manifest.is_store {
+            names.replace(&root.join(name), &empty)?;
+        } else {
+            names.remove(&root.join(name))?;
+        }
+    }
+    withdraw_journal_claim(backend, root, stored)
 }
 
 fn has_standalone_log(backend: &dyn Backend, path: &Path) -> Result<bool> {
