@@ -127,6 +127,9 @@ fn is_due(
         return true;
     }
 
+    // An offset beyond the end is that of an earlier topic with this name.
+    let is_stale = segments.last().is_some_and(|last| cleaned > last.offsets.end);
+    let cleaned = if is_stale { Offset::ZERO } else { cleaned };
     let dirty: u64 =
         segments.iter().filter(|segment| segment.offsets.end > cleaned).map(|segment| segment.size).sum();
     let is_dirty_enough = dirty as f64 > config.min_cleanable_dirty_ratio * size as f64;
@@ -135,10 +138,11 @@ fn is_due(
         return true;
     }
 
-    // Opening the partition rebuilds an unusable index, or reports the error.
+    // Opening the partition rebuilds an unusable index, or reports the error. Only that can confirm a time in the future.
     age_limit_ms.is_some_and(|limit_ms| {
         let newest = largest_timestamp(catalog, partition, oldest.offsets.start);
-        newest.is_none_or(|newest| now_ms.saturating_sub(newest.get()) > limit_ms)
+        let age_ms = newest.map(|newest| now_ms.saturating_sub(newest.get()));
+        age_ms.is_none_or(|age_ms| age_ms < 0 || age_ms > limit_ms)
     })
 }
 

@@ -78,6 +78,28 @@ fn a_short_run_compacts_an_unused_topic_once() {
 }
 
 #[test]
+fn a_wrong_time_index_or_checkpoint_does_not_stop_the_limits() {
+    with_fixed_schedule(|| {
+        let disk = large_store(|store| {
+            append(&first(store, "brief", TopicConfig::new().retention(HOUR)), 0);
+            let state = first(store, "state", TopicConfig::new().compacted(true));
+            (0..10).for_each(|_| append(&state, 0));
+        });
+        let names = disk.names();
+        let time_index = "/data/brief-0/00000000000000000000.timeindex".as_ref();
+        let mut entry = names.read(time_index, 12).unwrap().unwrap();
+        entry[1] ^= 1;
+        names.replace(time_index, &entry).unwrap();
+        names.replace("/data/cleaner-offset-checkpoint".as_ref(), b"0\n1\nstate 0 50\n").unwrap();
+
+        advance(2 * HOUR);
+        short_run(&disk);
+
+        assert_eq!(["brief", "state"].map(|name| records(disk.clone(), name)), [0, 1]);
+    });
+}
+
+#[test]
 fn a_short_run_does_the_work_that_the_previous_run_has_left() {
     with_fixed_schedule(|| {
         let config = TopicConfig::new;
