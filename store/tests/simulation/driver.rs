@@ -142,6 +142,10 @@ impl Driver {
         let opened = if rng.bool() { options.open(ROOT) } else { block_on(options.open_async(ROOT)) };
 
         run.host.get().writer.is_recovering = false;
+        let names_journal =
+            |store: &Store| store.recovery().warnings.iter().any(|text| text.contains("journal"));
+        let is_silent = !run.is_dead() && opened.as_ref().is_ok_and(|store| !names_journal(store));
+        run.host.get().circumstances.note_open(is_silent);
         if run.is_damaged() && (opened.is_err() || run.is_dead()) {
             run.reach(RarePath::FailedOpenAfterDamage);
         }
@@ -249,6 +253,7 @@ impl Driver {
     pub(crate) fn repair(&mut self) {
         while !self.run.has_failed() {
             self.run.note("repair");
+            self.run.host.get().circumstances.note_open(false);
             self.run.reach(RarePath::Repair);
             self.run.oracle.get().may_accept_losses = true;
             self.is_closed = false;

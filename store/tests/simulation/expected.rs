@@ -62,6 +62,8 @@ pub(crate) struct Circumstances {
     has_recovered_on_full_disk: bool,
     /// The topics whose entry no other file had when the journal was damaged.
     pub(crate) lost_new_topics: BTreeSet<&'static str>,
+    /// Whether the first open after that damage has succeeded without a report of it. `None` until that open has ended.
+    has_hidden_journal_damage: Option<bool>,
 }
 
 impl Circumstances {
@@ -73,6 +75,13 @@ impl Circumstances {
         self.has_lost_power_in_recovery |= writer.loses_power && writer.is_recovering;
         self.has_recovered_on_full_disk |=
             self.has_lost_power && writer.is_recovering && writer.has_met_full_disk;
+    }
+
+    /// Notes whether an open has returned a store without any report of a damaged journal.
+    pub(crate) fn note_open(&mut self, is_silent: bool) {
+        if !self.lost_new_topics.is_empty() {
+            self.has_hidden_journal_damage.get_or_insert(is_silent);
+        }
     }
 
     /// Returns the known failure that these events and the unrepaired `damage` cause, if it has this `symptom`.
@@ -98,7 +107,10 @@ impl Circumstances {
                 (Expected::LostPositionReport, self.has_lost_power_in_recovery && !damage.is_empty())
             }
             Symptom::UndamagedBatchIsCorrupt => (Expected::TornWriteKept, self.has_recovered_on_full_disk),
-            Symptom::EntryIsLost(name) => (Expected::NewTopicLost, self.lost_new_topics.contains(name)),
+            Symptom::EntryIsLost(name) => {
+                let is_hidden = self.has_hidden_journal_damage == Some(true) && !self.has_emptied_manifest;
+                (Expected::NewTopicLost, self.lost_new_topics.contains(name) && !is_hidden)
+            }
             Symptom::ReaderFindsTopicDeleted => {
                 let is_changed_id = |one: &Damage| is_flip(one) && one.path.ends_with("partition.metadata");
                 (Expected::ChangedIdTakenForNewTopic, damage.iter().any(is_changed_id))
@@ -143,6 +155,7 @@ mod tests {
 
         let flip = |path, at| Damage::of_flip(path, at);
         let without_jobs = Circumstances { lost_new_topics: ["jobs"].into(), ..Circumstances::default() };
+        let unreported = Circumstances { has_hidden_journal_damage: Some(true), ..without_jobs.clone() };
         let cases = [
             (
                 UndamagedRecordsReportedLost,
@@ -170,6 +183,7 @@ mod tests {
             (UndamagedBatchIsCorrupt, &full, vec![], None),
             (EntryIsLost("jobs"), &without_jobs, vec![], Some(NewTopicLost)),
             (EntryIsLost("table"), &without_jobs, vec![], None),
+            (EntryIsLost("jobs"), &unreported, vec![], None),
         ];
 
         for (index, (symptom, circumstances, damage, expected)) in cases.into_iter().enumerate() {
