@@ -65,6 +65,8 @@ pub(super) struct Partition<'a> {
     own_cleaned_end: Option<i64>,
     /// Whether this is a `RollingLog` with a checkpoint. Its offsets have no gaps.
     is_rolling: bool,
+    /// Whether the folder has a `kseg-state`. The close of such a log does not sync the names of new indexes.
+    has_state: bool,
     /// The base offsets of segments that are being deleted or replaced.
     renamed: BTreeSet<i64>,
     epochs: Option<Vec<EpochEntry>>,
@@ -119,6 +121,7 @@ impl<'a> Partition<'a> {
             own_end: None,
             own_cleaned_end: None,
             is_rolling: false,
+            has_state: entries.iter().any(|entry| entry.name == STATE),
             renamed: BTreeSet::new(),
             epochs: side_files::epochs(backend, &dir.join(LEADER_EPOCHS), &mut report),
             log_start: 0,
@@ -126,7 +129,7 @@ impl<'a> Partition<'a> {
         };
         partition.epochs.take_if(|epochs| epochs.is_empty() && is_rolling_log(backend, dir));
         let has_rolling_checkpoint = entries.iter().any(|entry| entry.name == ROLLING_CHECKPOINT);
-        if entries.iter().any(|entry| entry.name == CLEANER_OFFSETS || entry.name == STATE) {
+        if partition.has_state || entries.iter().any(|entry| entry.name == CLEANER_OFFSETS) {
             partition.own_cleaned_end = own_cleaned_end(backend, dir).ok().flatten().map(Offset::get);
         }
         let has_settings = entries.iter().any(|entry| entry.name == SETTINGS);
@@ -454,7 +457,8 @@ impl<'a> Partition<'a> {
             may_have_lagging_indexes: next_base.is_none() && self.directory.snapshot.stored.manifest.is_store,
             expects_writer: true,
             needs_indexes: !self.renamed.contains(&base),
-            may_be_half_deleted: self.is_rolling && (index == 0 || next_base.is_none()),
+            may_lack_indexes: (self.is_rolling && index == 0)
+                || (next_base.is_none() && (self.is_rolling || self.has_state)),
             deep,
         }
     }

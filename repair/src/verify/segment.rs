@@ -38,8 +38,8 @@ pub(super) struct Segment<'a> {
     pub(super) expects_writer: bool,
     /// Whether missing indexes are an error. They are not while a writer renames the files.
     pub(super) needs_indexes: bool,
-    /// Whether a kill can have removed the indexes. The log does without them, so that is only a warning.
-    pub(super) may_be_half_deleted: bool,
+    /// Whether a crash can have taken the indexes. The log does without them, so that is only a warning.
+    pub(super) may_lack_indexes: bool,
     pub(super) deep: bool,
 }
 
@@ -333,7 +333,7 @@ impl Segment<'_> {
         {
             if missing && self.needs_indexes && summary.tail.start > 0 {
                 let finding = Finding::new(Problem::MissingIndex, path, "the index file is missing");
-                report.add(finding.error_if(!self.may_be_half_deleted));
+                report.add(finding.error_if(!self.may_lack_indexes));
             }
         }
         let padding = sealed.then_some(self.flushed);

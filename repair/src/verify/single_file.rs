@@ -180,7 +180,7 @@ fn segment(backend: &dyn Backend, path: &Path, base: i64) -> Result<Report, IoEr
         return Err(IoError::new("open", path, io::Error::other("not a regular file")));
     }
     let segment = Segment {
-        may_be_half_deleted: false,
+        may_lack_indexes: false,
         backend,
         path,
         base,

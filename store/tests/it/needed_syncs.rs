@@ -11,7 +11,7 @@ use kseg_format::Batches;
 use kseg_io_backends::internal::env;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_log::{Log, LogConfig, OpenOptions};
-use kseg_repair::{Problem, Verifier};
+use kseg_repair::{Problem, Severity, Verifier};
 use kseg_store::{Record, TopicConfig};
 
 use crate::topics::{builder, first, open, with_fixed_schedule};
@@ -138,10 +138,11 @@ fn open_log(backend: Arc<dyn Backend>) -> kseg_log::Result<Log> {
     Log::open_unreplicated(LOG, OpenOptions { config, ..OpenOptions::new(backend) })
 }
 
-/// Checks that the log has no damaged file. An open rebuilds a missing index.
+/// Checks that the log has no damaged file. A missing index may be a warning, because an open rebuilds it.
 fn has_whole_files(disk: &PowerLoss) -> Checked {
     let mut findings = Verifier::new(disk).partition(LOG.as_ref())?.findings;
-    findings.retain(|finding| finding.problem != Problem::MissingIndex);
+    findings
+        .retain(|finding| (finding.problem, finding.severity) != (Problem::MissingIndex, Severity::Warning));
     require(findings.is_empty(), &format!("the files are whole: {findings:?}"))
 }
 
