@@ -110,13 +110,13 @@ impl Segment {
         self.with_offset_index(|_| Ok(()))?;
         let mut indexes = self.indexes_mut();
         self.trim_indexes(&mut indexes)?;
-        self.log.seal()?;
+        let is_durable = self.log.seal()?;
         indexes.active = false;
         indexes.unsynced.store(true, Ordering::Relaxed);
         self.admit_indexes();
         drop(indexes);
         self.write_stamp(self.stamp());
-        if self.log.is_durable()? { self.sync_indexes() } else { Ok(()) }
+        if is_durable { self.sync_indexes() } else { Ok(()) }
     }
 
     fn add_last_time_entry(&self) -> Result<()> {

@@ -450,16 +450,12 @@ impl LogFile {
         if is_durable { Ok(None) } else { self.open().map(Some) }
     }
 
-    /// Returns whether the file has data and all of it has been synced through the current descriptor.
-    pub(crate) fn is_durable(self: &Arc<Self>) -> Result<bool> {
-        Ok(self.size() > 0 && self.open()?.marks().durable() == self.size())
-    }
-
-    /// Truncates preallocated space, and syncs the new length if all of the file's data is durable.
+    /// Truncates preallocated space, and syncs the new length if all of the file's data is durable. Returns whether it has
+    /// such data. Only the current descriptor shows that, and an eviction can close it after the call.
     ///
     /// Later flushes of the log skip a segment whose records are all durable. If its zeros reappeared after a
     /// power loss, recovery would drop every later segment.
-    pub(crate) fn seal(self: &Arc<Self>) -> Result<()> {
+    pub(crate) fn seal(self: &Arc<Self>) -> Result<bool> {
         let open = self.open()?;
         let len = open.seal()?;
         // Sealing waits for a running sync, so any sync that this mark omits covers the new length.
@@ -471,11 +467,13 @@ impl LogFile {
         } else if (durable > 0 && durable == len) || self.state.read().synced_early {
             open.flush()?;
         }
+        let is_durable = len > 0 && open.marks().durable() == len;
+
         let mut state = self.state.write();
         (state.role, state.last) = (Role::Written, false);
         drop((state, open));
         self.admit();
-        Ok(())
+        Ok(is_durable)
     }
 
     /// Writes data buffered by the engine and removes the engine's padding. Otherwise, preallocated space is

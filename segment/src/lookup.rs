@@ -146,7 +146,13 @@ impl Segment {
     }
 
     /// Checks that the batch's offsets are within `next..limit`.
-    fn check_order(&self, position: u64, header: &BatchHeader, next: Offset, limit: Offset) -> Result<()> {
+    pub(crate) fn check_order(
+        &self,
+        position: u64,
+        header: &BatchHeader,
+        next: Offset,
+        limit: Offset,
+    ) -> Result<()> {
         let low = out_of_order_offset(header, next);
         let Some(found) = low.or(Some(header.last_offset()).filter(|&last| last >= limit)) else {
             return Ok(());

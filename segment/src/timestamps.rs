@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::SystemTime;
 
 use kseg_format::BatchHeader;
-use kseg_format::Timestamp;
+use kseg_format::{Offset, Timestamp};
 use kseg_index::TimestampOffset;
 use kseg_io_backends::Appender;
 
@@ -124,7 +124,7 @@ impl Segment {
     /// [`Error::Corrupt`] in that case, or [`Error::Io`] if a file cannot be read.
     #[doc(hidden)]
     pub fn check_largest(&self) -> Result<()> {
-        self.largest()?;
+        let largest = self.largest()?;
         if !self.has_stopped_early.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -132,7 +132,13 @@ impl Segment {
         let entry = self.with_offset_index(last_entry)?;
         let file = self.log.open()?;
         let mut walk = Headers::new(&*file, entry.position.into(), self.size());
-        while walk.next()?.is_some() {}
+        let limit = Offset::new(self.base.get().saturating_add(1 << 31));
+        while let Some((position, header)) = walk.next()? {
+            // The indexes leave out a batch whose offsets do not fit the segment.
+            if header.max_timestamp() > largest.timestamp {
+                self.check_order(position, &header, self.base, limit)?;
+            }
+        }
         if walk.position() < walk.end() { Err(self.torn(walk.position(), walk.end())) } else { Ok(()) }
     }
 

@@ -58,9 +58,13 @@ impl Segment {
         let mut walk = Headers::new(&*file, 0, size);
         let mut writer = IndexWriter::new(self.base, self.config.index_interval_bytes);
         let mut ascending = AscendingFilter::default();
+        let mut has_skipped = false;
         loop {
             let next = match walk.next() {
-                Ok(Some((_, header))) if !self.can_hold(header.last_offset()) => continue,
+                Ok(Some((_, header))) if !self.can_hold(header.last_offset()) => {
+                    has_skipped = true;
+                    continue;
+                }
                 Ok(Some((position, header))) if has_damaged_timestamp(&*file, position, &header)? => continue,
                 Ok(Some(next)) => ascending.push(next),
                 Ok(None) => break,
@@ -72,7 +76,7 @@ impl Segment {
                 writer.add(position, &header, indexes)?;
             }
         }
-        if walk.position() < size {
+        if has_skipped || walk.position() < size {
             self.has_stopped_early.store(true, crate::sync::Ordering::Relaxed);
         }
 

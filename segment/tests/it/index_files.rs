@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{LeaderEpoch, Offset};
-use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_segment::{Error, FileKind, Segment, SegmentConfig};
 
 use crate::own_process::passed_in_own_process;
@@ -368,4 +368,44 @@ fn a_wrong_entry_in_an_early_block_gives_no_wrong_result() {
         }
         backend.names().write(&path, &intact, false).expect("written");
     }
+}
+
+#[test]
+fn a_seal_syncs_the_indexes_of_durable_batches_despite_an_eviction() {
+    use kseg_io_backends::internal::env::simulation;
+
+    // This limit keeps two sealed segments open.
+    let test = || {
+        let disk = Arc::new(PowerLoss::new());
+        let mut sealed = Vec::new();
+        for base in 0..8 {
+            let segment =
+                Segment::create(disk.clone(), "/".as_ref(), Offset::new(base), config(4096, 120), 0).unwrap();
+            append(&segment, base, &sized(base, 1, 500, 100));
+            segment.flush(false).unwrap();
+            disk.names().sync_dir("/".as_ref()).unwrap();
+
+            // The files that readers use cannot be closed instead.
+            let _regions = Vec::from_iter(sealed.iter().map(|one: &Segment| one.region_from(None).unwrap()));
+            segment.seal().unwrap();
+
+            let left = disk.after(Loss::Everything);
+            let time_index =
+                left.names().read(&Path::new("/").join(format!("{base:020}.timeindex")), 120).unwrap();
+            assert_eq!(time_index.unwrap()[..8], 500_i64.to_be_bytes(), "segment {base}");
+            sealed.push(segment);
+        }
+    };
+    simulation::run(0, move || simulation::process(64, test));
+}
+
+#[test]
+fn a_rebuild_reports_the_newest_batch_if_its_offset_is_damaged() {
+    let log = [sized(0, 1, 100, 100), sized(1, 1, 900, 100)].concat();
+    let segment = with_log(memory(), &patched(&log, 102, &[0x40]), config(4096, 120));
+
+    segment.rebuild_indexes().unwrap();
+
+    let error = segment.check_largest().unwrap_err();
+    assert!(matches!(error, Error::Corrupt { .. }), "{error}");
 }
