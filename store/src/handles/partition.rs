@@ -173,7 +173,7 @@ impl Partition {
     /// The deletion shares a sync of the journal with appends and other deletions, and can be part of a
     /// [transaction](crate::Transaction::delete_before). It works on a full disk.
     ///
-    /// Once the deleted records take 1 MiB, the call also removes the
+    /// Once the deleted records take 1 MiB, or half as much as the free space of a nearly full disk, the call also removes the
     /// segments that hold no others, the active one included. [Maintenance](crate::Store::run_maintenance) frees the rest:
     /// after it, a partition keeps no deleted records if it is empty, and otherwise at most 1 MiB or its own size.
     ///

@@ -14,6 +14,8 @@ const UNMEASURED: u64 = u64::MAX;
 pub(crate) struct SpaceAlarm {
     /// The free bytes below which it rings, or 0 while it is off. Relaxed: it protects no other data.
     threshold: AtomicU64,
+    /// The free bytes at the last query, or 0 before the first. Relaxed: a stale value only moves a roll.
+    free: AtomicU64,
     ring: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
@@ -27,7 +29,8 @@ impl SpaceAlarm {
     /// Turns the alarm on. `free` returns the free bytes, if they are known.
     pub(crate) fn set(&self, free: impl FnOnce() -> Option<u64>) {
         if self.ring.get().is_some() {
-            self.threshold.store(free().unwrap_or(0) / 2, Ordering::Relaxed);
+            let free = self.remember(free());
+            self.threshold.store(free.unwrap_or(0) / 2, Ordering::Relaxed);
         }
     }
 
@@ -39,7 +42,7 @@ impl SpaceAlarm {
             return;
         }
 
-        let free = log.backend().names().available_space(log.dir());
+        let free = self.query(log);
         if threshold == UNMEASURED {
             self.set(|| free);
         }
@@ -48,6 +51,23 @@ impl SpaceAlarm {
         if (is_low || log.awaits_compaction()) && self.threshold.swap(0, Ordering::Relaxed) > 0 {
             ring();
         }
+    }
+
+    /// Returns the free bytes at the last query, or `u64::MAX` if they are unknown. Makes a query only if there was none.
+    pub(crate) fn recent_free_space(&self, log: &StoreLog) -> u64 {
+        match self.free.load(Ordering::Relaxed) {
+            0 => self.query(log).unwrap_or(u64::MAX),
+            free => free,
+        }
+    }
+
+    fn query(&self, log: &StoreLog) -> Option<u64> {
+        self.remember(log.backend().names().available_space(log.dir()))
+    }
+
+    fn remember(&self, free: Option<u64>) -> Option<u64> {
+        self.free.store(free.unwrap_or(u64::MAX).max(1), Ordering::Relaxed);
+        free
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) fn delete_before(catalog: &Catalog, queue: &Arc<Queue>, offset: u64) 
         let _ = ack.wait();
     }
 
-    if is_complete(queue, offset) { Ok(()) } else { store(catalog, queue, offset) }
+    if is_complete(catalog, queue, offset) { Ok(()) } else { store(catalog, queue, offset) }
 }
 
 pub(crate) async fn delete_before_async(
@@ -42,7 +42,7 @@ pub(crate) async fn delete_before_async(
     if let Some(ack) = begin(queue, offset) {
         let _ = ack.await;
     }
-    if is_complete(queue, offset) {
+    if is_complete(catalog, queue, offset) {
         return Ok(());
     }
 
@@ -64,17 +64,25 @@ fn begin(queue: &Arc<Queue>, offset: Offset) -> Option<Ack> {
 }
 
 /// Returns whether the deletion is durable, and has too little space to free.
-fn is_complete(queue: &Queue, offset: Offset) -> bool {
+fn is_complete(catalog: &Catalog, queue: &Queue, offset: Offset) -> bool {
     let log = queue.log();
     // Maintenance may have taken the segments out of the log without freeing their space yet.
-    log.deleted_before() >= offset && !is_reclaim_due(log) && queue.reclaiming.try_lock().is_some()
+    log.deleted_before() >= offset && !is_reclaim_due(catalog, log) && queue.reclaiming.try_lock().is_some()
 }
 
-/// Returns whether a roll or the removal of a segment is worth its syncs. Does no I/O.
-fn is_reclaim_due(log: &StoreLog) -> bool {
+/// Returns whether `deleted` bytes are worth the syncs that free them.
+///
+/// Fewer suffice on a nearly full disk, because the next record would keep their segment.
+fn is_worth_freeing(catalog: &Catalog, log: &StoreLog, deleted: u64) -> bool {
+    deleted >= RECLAIM_BYTES
+        || (deleted >= STEP_RECLAIM_BYTES && deleted >= catalog.alarm.recent_free_space(log) / 2)
+}
+
+/// Returns whether a roll or the removal of a segment is due. Accesses no file.
+fn is_reclaim_due(catalog: &Catalog, log: &StoreLog) -> bool {
     let sizes = log.sizes();
     // The cleaner may be rewriting the segments of a compacted log.
-    if sizes.total - sizes.readable < RECLAIM_BYTES || log.config().cleanup_policy.compact {
+    if !is_worth_freeing(catalog, log, sizes.total - sizes.readable) || log.config().cleanup_policy.compact {
         return false;
     }
 
@@ -84,7 +92,7 @@ fn is_reclaim_due(log: &StoreLog) -> bool {
 
 /// Frees the space of a transaction's deletions in the background, if that is due.
 pub(crate) fn reclaim_later(catalog: &Arc<Catalog>, queue: &Arc<Queue>) {
-    if !is_reclaim_due(queue.log()) {
+    if !is_reclaim_due(catalog, queue.log()) {
         return;
     }
 
@@ -92,7 +100,7 @@ pub(crate) fn reclaim_later(catalog: &Arc<Catalog>, queue: &Arc<Queue>) {
     let (owned_catalog, queue) = (Arc::clone(catalog), Arc::clone(queue));
     catalog.worker.spawn(lane, move || {
         // An earlier task may have done it. Maintenance repeats it after an error, and reports that.
-        if is_reclaim_due(queue.log()) {
+        if is_reclaim_due(&owned_catalog, queue.log()) {
             let _ = store_journalled(&owned_catalog, &queue);
         }
     });
@@ -185,14 +193,16 @@ fn next_step(log: &StoreLog, offset: Offset) -> (Offset, u64) {
     (end, size)
 }
 
-/// Stores a deletion, and frees the space if the deleted records take at least `reclaim_bytes`.
+/// Stores a deletion, and frees the space if that is worth it, or the deleted records take at least `reclaim_bytes`.
 fn store_once(catalog: &Catalog, queue: &Queue, offset: Offset, reclaim_bytes: u64) -> Result<()> {
     let log = queue.log();
     let _permit = Permit::for_records();
     let _reclaiming = queue.reclaiming.lock();
     log.store_deletion(offset)?;
 
-    if deleted_bytes(log) < reclaim_bytes || log.config().cleanup_policy.compact {
+    let deleted = deleted_bytes(log);
+    let is_enough = deleted >= reclaim_bytes || is_worth_freeing(catalog, log, deleted);
+    if !is_enough || log.config().cleanup_policy.compact {
         return Ok(());
     }
     let rolled = if should_roll(log)? { log.roll(None).map(drop) } else { Ok(()) };

@@ -158,6 +158,23 @@ fn interrupt_deletion_after_restart(is_journal_full: bool) {
 }
 
 #[test]
+fn a_small_deletion_frees_its_space_at_once_on_a_small_disk() {
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = Store::builder().custom_backend(disk.clone()).journal_size(0).open(ROOT).unwrap();
+        let jobs = partition(&store, "jobs");
+        let put = || jobs.append(Record::new([7; 45_000]))?.wait();
+        disk.set_capacity(Some(disk.used_space() + 900_000));
+
+        // The next record would keep the segment, and with it the deleted ones.
+        for _ in 0..5 {
+            (0..15).for_each(|_| _ = put().unwrap());
+            jobs.delete_before(jobs.end_offset()).unwrap();
+        }
+    });
+}
+
+#[test]
 fn a_closed_store_has_its_deletions_in_the_files_of_kafka() {
     let disk = memory();
     let store = open(disk.clone());
