@@ -43,6 +43,8 @@ pub(crate) enum Excuse {
     JournalLacksInodes,
     /// After a deletion, a `LogDir` refuses appends that would take the space for a blocked compaction.
     SpaceKeptForCompaction,
+    /// After a deletion, a store refuses appends until a running compaction has released its space.
+    CompactionUnderWay,
 }
 
 impl Excuse {
@@ -64,8 +66,12 @@ impl Excuse {
     ];
 
     /// The excuses of the progress phase.
-    pub(crate) const OF_PROGRESS: &[Excuse] =
-        &[Excuse::ReserveLacksInodes, Excuse::JournalLacksInodes, Excuse::SpaceKeptForCompaction];
+    pub(crate) const OF_PROGRESS: &[Excuse] = &[
+        Excuse::ReserveLacksInodes,
+        Excuse::JournalLacksInodes,
+        Excuse::SpaceKeptForCompaction,
+        Excuse::CompactionUnderWay,
+    ];
 }
 
 /// The excuses that one seed has needed. Clones share them.

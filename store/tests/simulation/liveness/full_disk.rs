@@ -314,6 +314,14 @@ impl<'a> Stage<'a> {
             Excuse::SpaceKeptForCompaction if self.has_only_reserved_space() => {
                 self.leave_free(self.run.plan.compaction_space() + ROOM);
             }
+            Excuse::CompactionUnderWay
+                if self.run.plan.api == Api::Store && self.fits_only_reserved_space() =>
+            {
+                let plan = &self.run.plan;
+                env::sleep(
+                    plan.topics.iter().map(|topic| plan.compaction_time(topic)).max().unwrap_or_default(),
+                );
+            }
             _ => return Ok(false),
         }
         Ok(true)
@@ -325,10 +333,15 @@ impl<'a> Stage<'a> {
     fn has_only_reserved_space(&self) -> bool {
         let is_blocked =
             self.run.plan.api == Api::Dir && self.is_contended && self.creation != Creation::Allowed;
+        is_blocked && self.fits_only_reserved_space()
+    }
+
+    /// Returns whether a record would fit, but only into the space for a compaction.
+    fn fits_only_reserved_space(&self) -> bool {
         let free = self.run.device.disk.names().available_space(Path::new(ROOT)).unwrap_or(u64::MAX);
 
         let record = self.value.len() as u64;
-        is_blocked && (record..record + self.run.plan.compaction_space()).contains(&free)
+        (record..record + self.run.plan.compaction_space()).contains(&free)
     }
 
     /// A close or a recovery removes the journal, and the deletion of one segment may leave no inodes for a new one.
