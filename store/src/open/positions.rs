@@ -3,11 +3,25 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kseg_format::{Offset, Uuid};
+
 use crate::handles::consumers::{is_orphan, remove_unused, resolve, save};
 use crate::handles::store::Shared;
+use crate::topics::catalog::Catalog;
 use crate::topics::positions::{Key, Slot, TOPIC};
 use crate::write::save::Table;
 use crate::{PositionLoss, Result};
+
+/// Deletes the topic of the positions if a crash has left only an empty folder without an id. No transaction could use it.
+pub(super) fn discard_unfinished(catalog: &Catalog) -> Result<()> {
+    let Some(topic) = catalog.get(TOPIC) else { return Ok(()) };
+    if topic.id != Uuid::ZERO || topic.queues().any(|queue| queue.log().appended_end() > Offset::ZERO) {
+        return Ok(());
+    }
+
+    let (_removing, deleted) = catalog.delete(TOPIC);
+    catalog.unless_disk_full(deleted)
+}
 
 /// Loads the positions. Removes those of deleted topics, and lowers those beyond the end of a truncated partition.
 ///

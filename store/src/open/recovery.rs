@@ -152,6 +152,7 @@ pub(crate) fn recover(
         topic.is_some_and(|topic| partition.partition >= topic.partitions)
     };
     warnings.extend(present.iter().filter(is_extra).map(|partition| format!("{partition}: {EXTRA_FOLDER}")));
+    positions::discard_unfinished(&store.catalog)?;
     let position_losses = positions::reconcile(store, &mut warnings)?;
     removals::all(&store.catalog.dir);
     if !warnings.is_empty() {

@@ -355,3 +355,36 @@ fn a_preview_reports_no_damage_while_a_killed_store_restarts() {
     let _restarted = builder(Arc::new(faulty)).open("/data").unwrap();
     assert_eq!(*errors.lock().unwrap(), [""; 0]);
 }
+
+#[test]
+fn a_folder_of_positions_without_an_id_does_not_block_transactions() {
+    let (disk, _store) = with_new_topics();
+    let disk = Arc::new(disk.after(Loss::Nothing));
+    disk.names().create_dir_all(Path::new("/data/__kseg_positions-0")).unwrap();
+
+    let store = open(&disk);
+    let partition = store.topic("new").unwrap().partition(0).unwrap();
+    let mut transaction = store.transaction();
+    transaction.append(&partition, Record::new("value")).unwrap();
+    transaction.save_position(&partition, "reader", 1).unwrap();
+    transaction.commit().unwrap().wait().unwrap();
+
+    let store = open(&Arc::new(disk.after(Loss::Everything)));
+    assert_eq!(store.topic("new").unwrap().partition(0).unwrap().position("reader").unwrap(), Some(1));
+}
+
+#[test]
+fn a_new_topic_that_has_lost_its_only_segment_does_not_start_again() {
+    let (disk, _store) = with_new_topics();
+    let disk = Arc::new(disk.after(Loss::Nothing));
+    let (names, folder) = (disk.names(), Path::new("/data/new-1"));
+    // The log had expired up to offset 7 while a full disk had voided the manifest.
+    names.write("/data/kseg-manifest".as_ref(), b"", true).unwrap();
+    names.remove(&folder.join("00000000000000000000.log")).unwrap();
+    names.write(&folder.join("00000000000000000007.index"), b"", true).unwrap();
+    names.write(&folder.join("leader-epoch-checkpoint"), b"0\n1\n0 7\n", true).unwrap();
+
+    let store = builder(disk).self_repair(true).open("/data").unwrap();
+
+    assert_eq!(store.topic("new").unwrap().partition(1).unwrap().end_offset(), 7);
+}

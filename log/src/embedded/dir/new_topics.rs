@@ -19,7 +19,7 @@ use kseg_format::metadata_files::PartitionMetadata;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::internal::group_size;
 use kseg_io_backends::{Backend, Entry, IoError, Kind, Namespace, OpenHow, Verdict, wait_all};
-use kseg_segment::{FileKind, Suffix, file_name};
+use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
 
 use super::manifest::claim_topics;
 use crate::error::Result;
@@ -217,7 +217,11 @@ fn restore_folder(backend: &dyn Backend, folder: &Path, id: Uuid, has_records: b
     }
     backend.open(&folder.join(LEADER_EPOCHS), OpenHow::Create)?;
 
-    if !has_records && !has_segment(&names.list_names(folder)?) {
+    // An empty first segment would hide the loss of a later one, whose other files remain.
+    let entries = names.list_names(folder)?;
+    let mut files = entries.iter().filter_map(|entry| parse_file_name(entry.name.to_str()?));
+    let has_rolled = files.any(|file| file.offset > Offset::ZERO);
+    if !has_records && !has_rolled && !has_segment(&entries) {
         backend.open(&folder.join(file_name(Offset::ZERO, FileKind::Log, Suffix::None)), OpenHow::Create)?;
     }
     Ok(())
