@@ -307,18 +307,35 @@ fn a_close_replaces_a_manifest_that_is_removed_before_it_is_opened() {
 }
 
 #[test]
-fn a_preview_takes_no_new_topic_for_that_of_a_broker() {
-    for nth in 0.. {
-        let (disk, store) = with_new_topics();
-        let (faulty, calls) = interrupted(&disk, nth, move || drop(store.topic("later").unwrap()));
+fn a_preview_takes_no_changing_topic_for_that_of_a_broker() {
+    let changes: [fn(&Store); 4] = [
+        |store| drop(store.topic("later").unwrap()),
+        |store| drop(store.topic_with("new", TopicConfig::new().retention_bytes(1 << 20)).unwrap()),
+        |store| _ = store.delete_topic("new").unwrap(),
+        |store| _ = store.delete_topic("old").unwrap(),
+    ];
 
-        let dir = open_preview("/data".as_ref(), LogDirOptions::new(Arc::new(Overlay::new(faulty)))).unwrap();
+    let mut failures = Vec::new();
+    for (number, change) in changes.into_iter().enumerate() {
+        for nth in 0.. {
+            let (disk, store) = with_new_topics();
+            let (faulty, calls) = interrupted(&disk, nth, move || change(&store));
 
-        assert!(!dir.is_broker_topic("later"), "call {nth}");
-        if calls.load(Relaxed) <= nth {
-            break;
+            let options = LogDirOptions::new(Arc::new(Overlay::new(faulty)));
+            let foreign = open_preview("/data".as_ref(), options).and_then(|dir| {
+                dir.survey()?;
+                Ok(["later", "new", "old"].into_iter().find(|name| dir.is_broker_topic(name)))
+            });
+
+            if !matches!(foreign, Ok(None)) {
+                failures.push(format!("change {number} at call {nth}: {foreign:?}"));
+            }
+            if calls.load(Relaxed) <= nth {
+                break;
+            }
         }
     }
+    assert_eq!(failures, [""; 0]);
 }
 
 #[test]

@@ -117,6 +117,8 @@ impl LogDir {
         let mut opening = Opening::new(Mode::Replica, &mut options);
         let has = |name| options.backend.names().stat(&path.join(name)).is_ok_and(|stat| stat.is_some());
         opening.starts_watermarks = false;
+        // Only a preview gets the lock although a writer has it.
+        opening.restores_folders = !dir_lock::is_locked(options.backend.names(), path);
         opening.visits_standalone_logs = !has(TOPICS) && !has(MANIFEST);
         // A standalone log has its own evidence, and would not update a manifest.
         opening.keeps_manifest = !has_standalone_log(&*options.backend, path)?;

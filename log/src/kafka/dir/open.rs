@@ -88,6 +88,8 @@ pub(crate) struct Opening {
     pub(crate) visits_standalone_logs: bool,
     /// Whether a replica's open gives a store a checkpoint of high watermarks. The tool only continues one.
     pub(crate) starts_watermarks: bool,
+    /// Whether the folders of topics that only the journal has are completed. A running writer may be deleting them.
+    pub(crate) restores_folders: bool,
 }
 
 impl Opening {
@@ -98,6 +100,7 @@ impl Opening {
             keeps_manifest: mode.is_only_copy(),
             visits_standalone_logs: false,
             starts_watermarks: true,
+            restores_folders: true,
         }
     }
 }
@@ -200,7 +203,9 @@ impl Seized {
             snapshot = DirSnapshot::read(&*options.backend, path)?;
         }
         let left_over = hooks::set_aside_if_copied(&*options.backend, &snapshot)?;
-        if hooks::restore_new_folders(&*options.backend, &snapshot)? || !left_over.is_empty() {
+        let has_restored =
+            opening.restores_folders && hooks::restore_new_folders(&*options.backend, &snapshot)?;
+        if has_restored || !left_over.is_empty() {
             snapshot = DirSnapshot::read(&*options.backend, path)?;
         }
         let standalone = StandaloneLogs::find(&*options.backend, &snapshot, opening.visits_standalone_logs)?;
