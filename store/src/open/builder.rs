@@ -38,6 +38,8 @@ struct Findings {
     is_live_copy: bool,
     /// Whether it was refused because `kseg-topics.json` is missing.
     lacks_topics_file: bool,
+    /// The damage that the open has accepted before it failed. No later open finds it again.
+    warnings: Vec<String>,
 }
 
 /// Options for opening a [`Store`]. Unlike topic settings, they are not persisted.
@@ -259,11 +261,13 @@ impl StoreBuilder {
         };
 
         let reason = if found.is_live_copy { " in a copy of a store that was open" } else { "" };
-        self.repair_and_open(path, format!("accepted this loss{reason}: {loss}"))
+        let mut warnings = vec![format!("accepted this loss{reason}: {loss}")];
+        warnings.extend(found.warnings);
+        self.repair_and_open(path, warnings)
     }
 
-    /// Repairs the store and opens it. Its warnings start with `cause` and the steps of the repair.
-    fn repair_and_open(self, path: &Path, cause: String) -> Result<Store> {
+    /// Repairs the store and opens it. Its warnings start with these `warnings` and the steps of the repair.
+    fn repair_and_open(self, path: &Path, mut warnings: Vec<String>) -> Result<Store> {
         let backend = match &self.backend {
             BackendChoice::Custom(backend) => backend.clone(),
             BackendChoice::Named(_) => Arc::new(StdBackend::new()),
@@ -276,7 +280,6 @@ impl StoreBuilder {
         let accept = if self.limits.self_repair { Accept::Unattended } else { Accept::NewestOnly };
         let repaired = repair_store(backend, path, accept, &mut steps).map_err(Error::from);
 
-        let mut warnings = vec![cause];
         warnings.extend(describe(&steps));
         if let Err(error) = &repaired {
             warnings.push(format!("the repair stopped early, so its steps may be unfinished: {error}"));
@@ -347,6 +350,9 @@ impl StoreBuilder {
         let (timer, scheduler) = (start_scheduler()?, backup::Standby::new(start_scheduler()?));
 
         let (dir, entries) = self.open_dir(path, &backend, &reserve, purpose, found)?;
+        found.warnings = dir.journal_losses().to_vec();
+        found.warnings.extend(dir.file_warnings());
+
         let backend = dir.anchor().wrap_relieved(backend);
         reserve.anchor(dir.anchor());
         let entries = entries.map_or_else(|| backend.names().list_names(path), Ok).map_err(Error::storage)?;
