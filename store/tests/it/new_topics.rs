@@ -405,3 +405,21 @@ fn a_new_topic_that_has_lost_its_only_segment_does_not_start_again() {
 
     assert_eq!(store.topic("new").unwrap().partition(1).unwrap().end_offset(), 7);
 }
+
+#[test]
+fn a_torn_end_of_the_manifest_does_not_hide_a_lost_journal() {
+    let (disk, _store) = with_new_topics();
+    let disk = Arc::new(disk.after(Loss::Nothing));
+    let (names, path) = (disk.names(), Path::new("/data/kseg-manifest"));
+    let mut manifest = names.read(path, u64::MAX).unwrap().unwrap();
+    manifest.pop();
+    names.write(path, &manifest, true).unwrap();
+    for name in ["/data/kseg-journal.0", "/data/kseg-journal.1"] {
+        assert!(names.remove(name.as_ref()).unwrap());
+    }
+
+    let error = builder(disk).open("/data").unwrap_err();
+
+    assert_eq!(error.kind(), ErrorKind::Corrupt);
+    assert!(error.to_string().contains("kseg-journal"), "{error}");
+}

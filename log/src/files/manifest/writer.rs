@@ -215,6 +215,11 @@ impl ManifestWriter {
     ///
     /// The record is synced, unless the claims [have only grown](Self::has_only_grown).
     pub(crate) fn record_close(&self, close: Close, mark: Option<Mark>) -> Result<bool> {
+        // The next run overwrites the progress frame, so a power loss could take a claim that only this frame has.
+        if mark.is_some() && self.read(|manifest| manifest.journal.is_none()) {
+            self.record([Change::Journal(mark)]);
+        }
+
         let mut state = self.state.lock();
         if close.is_journal_spent {
             state.manifest.drop_journal();
