@@ -18,6 +18,7 @@ use super::replay::ReplayRepair;
 use crate::embedded::dir_shared::SharedStore;
 use crate::embedded::journal::SharedJournal;
 use crate::error::Result;
+use crate::file_limits;
 use crate::files::dir_lock;
 use crate::files::manifest::{Condition, ManifestWriter, Stored};
 use crate::inspect::read_only::remains::Inspector;
@@ -132,7 +133,7 @@ impl LogDir {
 /// Gives a preview its own manifest and an empty journal. It never opens the journal, which a writer may be replacing.
 fn detach_from_writer(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
     let names = backend.names();
-    if let Some(manifest) = names.read(&root.join(MANIFEST), u64::MAX)? {
+    if let Some(manifest) = file_limits::MANIFEST.read(names, &root.join(MANIFEST))? {
         names.replace(&root.join(MANIFEST), &manifest)?;
     }
 
