@@ -311,8 +311,8 @@ fn a_preview_takes_no_changing_topic_for_that_of_a_broker() {
     let changes: [fn(&Store); 4] = [
         |store| drop(store.topic("later").unwrap()),
         |store| drop(store.topic_with("new", TopicConfig::new().retention_bytes(1 << 20)).unwrap()),
-        |store| _ = store.delete_topic("new").unwrap(),
-        |store| _ = store.delete_topic("old").unwrap(),
+        |store| store.delete_topic("new").unwrap(),
+        |store| store.delete_topic("old").unwrap(),
     ];
 
     let mut failures = Vec::new();
